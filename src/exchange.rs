@@ -28,7 +28,6 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use serde_json::json;
-use serde_json::value::RawValue;
 use tokio::sync::Semaphore;
 use tokio_util::sync::CancellationToken;
 
@@ -44,7 +43,7 @@ use crate::admission::{ClientRates, SharedBudget};
 use crate::clock::Clock;
 use crate::config::ServiceConfig;
 use crate::drain::{Arrival, DrainState};
-use crate::mcp::{Era, Id, Message, Method, RawObject, Request, RpcError, parse};
+use crate::mcp::{Era, Id, Message, Method, RawJson, RawObject, Request, RpcError, parse};
 use crate::monitor::Recorder;
 use crate::refusal::Refusal;
 use crate::relay::Relay;
@@ -59,7 +58,7 @@ pub struct ExchangeOptions {
     /// Counters of messages and calls.
     pub recorder: Arc<Recorder>,
     /// `serverInfo`, raw: at least name and version.
-    pub server_info: Box<RawValue>,
+    pub server_info: RawJson,
     /// The home that session ids name.
     pub node_id: u64,
     /// Sections of the configuration that bound requests and sessions.
@@ -85,7 +84,7 @@ pub struct Exchange {
     router: Arc<Router>,
     node_id: u64,
     recorder: Arc<Recorder>,
-    server_info: Box<RawValue>,
+    server_info: RawJson,
     discovered: lists::Discovered,
     config: Arc<ServiceConfig>,
     clock: Clock,
@@ -163,9 +162,7 @@ impl Exchange {
     }
 
     async fn receive_one(self: &Arc<Self>, frame: Bytes, from: &MessageOrigin) -> Result<Reply, Rejected> {
-        let mut message = parse(&frame)?;
-        // The memory of a long message is free before it is served.
-        drop(frame);
+        let mut message = parse(frame)?;
         let version =
             from.version().map_err(|fault| Rejected { id: message.request_id().cloned(), fault })?;
         let revision = detect_revision(&message, version)?;
@@ -352,8 +349,8 @@ impl Exchange {
     /// Whether a running call may wait for this message: the answer to a question, a cancellation, or a
     /// question about a task.
     #[must_use]
-    pub fn is_awaited(message: &[u8]) -> bool {
-        match parse(message) {
+    pub fn is_awaited(message: &Bytes) -> bool {
+        match parse(message.clone()) {
             Ok(Message::Response(_)) => true,
             Ok(Message::Notification(notification)) => notification.method == Method::Cancelled,
             Ok(Message::Request(request)) => request.method.is_about_task(),

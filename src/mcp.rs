@@ -10,9 +10,12 @@ mod entry;
 mod envelope;
 mod era;
 mod id;
+#[cfg(test)]
+mod message_tests;
 mod meta;
 mod method;
 mod provider;
+mod raw_json;
 mod raw_object;
 mod request_state;
 mod responder;
@@ -23,8 +26,11 @@ mod task;
 pub use answer::{INPUT_REQUIRED, add_cache_meta, add_server_meta, input_required, is_tool_error};
 pub use caller::{ANONYMOUS, Caller, ClientCapabilities, SessionPort};
 pub use catalog::{Catalog, Item, List, ListKind, ServerCapabilities};
-pub use encode::{encode_error, encode_error_without_id, encode_notification, encode_request, encode_result};
-pub use envelope::{Message, Notification, Request, Response, parse};
+pub use encode::{
+    encode_call, encode_error, encode_error_without_id, encode_modern_result, encode_notification,
+    encode_request, encode_result,
+};
+pub use envelope::{Message, Notification, Request, Response, parse, split_batch};
 pub use era::{Era, LEGACY_LATEST, MODERN_LATEST, Version};
 pub use id::{ID_BYTES_MAX, Id};
 pub use meta::{LogLevel, META_PREFIX, Meta};
@@ -32,12 +38,13 @@ pub use meta::{LogLevel, META_PREFIX, Meta};
 pub use method::METHOD_NAMES;
 pub use method::{Method, NameHeader, Routing};
 pub use provider::{CallResult, Event, Names, Provider, Served, TASKS_EXTENSION, TaskName};
-pub use raw_object::{MEMBERS_MAX, RawObject, raw};
+pub use raw_json::{RawJson, raw};
+pub use raw_object::RawObject;
 pub use request_state::RequestStates;
 pub use responder::{
     Disconnected, Held, Outbound, Outbox, Question, RESPONDER_MESSAGES_MAX, Responder, SERVER_REQUESTS_MAX,
     ServerRequestError, ServerRequests,
 };
 pub use rpc_error::{RpcError, code};
-pub use scan::{DEPTH_MAX, scan};
+pub use scan::{DEPTH_MAX, MEMBERS_MAX};
 pub use task::{RELATED_TASK, created_task, is_new_task, may_name_task};

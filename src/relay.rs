@@ -8,9 +8,8 @@ use erlmcp_raft::{PeerChannel, PeerError, PeerReply, PeerRoutes, ReplicaHandle};
 use futures_util::FutureExt as _;
 use futures_util::future::BoxFuture;
 use serde::{Deserialize, Serialize};
-use serde_json::value::RawValue;
 
-use crate::mcp::{CallResult, Request, RequestStates, RpcError};
+use crate::mcp::{CallResult, RawJson, Request, RequestStates, RpcError};
 
 const PATH: &str = "/peer/v1/calls";
 
@@ -22,14 +21,14 @@ pub struct RelayedRequest {
     /// Its address.
     pub address: IpAddr,
     /// The JSON-RPC request.
-    pub message: Box<RawValue>,
+    pub message: RawJson,
 }
 
 /// The answer of that node.
 #[derive(Debug, Serialize, Deserialize)]
 pub struct RelayedAnswer {
     /// Notifications before the result.
-    pub messages: Vec<Box<RawValue>>,
+    pub messages: Vec<RawJson>,
     /// The result, or the error.
     pub outcome: CallResult,
 }

@@ -4,15 +4,14 @@
 
 use std::sync::Arc;
 
-use serde_json::value::RawValue;
 use serde_json::{Value, json};
 use tokio::sync::{broadcast, watch};
 
 use super::status::StatusSource;
 use crate::api::Status;
 use crate::mcp::{
-    CallResult, Caller, Catalog, Era, Event, Item, List, Method, Notification, Provider, RawObject, Request,
-    Responder, RpcError, Served, ServerCapabilities, raw,
+    CallResult, Caller, Catalog, Era, Event, Item, List, Method, Notification, Provider, RawJson, RawObject,
+    Request, Responder, RpcError, Served, ServerCapabilities, raw,
 };
 
 const ECHO: &str = "echo";
@@ -94,7 +93,7 @@ fn tool(name: &str, description: &str, input_schema: &Value) -> Item {
         "inputSchema": input_schema,
         "annotations": { "readOnlyHint": true, "openWorldHint": false },
     });
-    Item { key: name.into(), raw: raw(&tool).into() }
+    Item { key: name.into(), raw: raw(&tool) }
 }
 
 /// Answers `request`. The node has no resources of its own, but declares them for its upstreams.
@@ -137,7 +136,7 @@ fn call(params: &RawObject, status: impl FnOnce() -> Status) -> CallResult {
 }
 
 /// `value` for programs, and as text for clients that read only text.
-fn structured(value: &Value) -> Box<RawValue> {
+fn structured(value: &Value) -> RawJson {
     raw(&json!({ "content": content(&value.to_string()), "structuredContent": value }))
 }
 
@@ -169,7 +168,7 @@ mod tests {
     #[test]
     fn an_unknown_resource_is_not_found() {
         let text = r#"{"jsonrpc":"2.0","id":1,"method":"resources/read","params":{"uri":"a://b"}}"#;
-        let Ok(Message::Request(request)) = parse(text.as_bytes()) else { panic!("it is a request") };
+        let Ok(Message::Request(request)) = parse(text.to_owned()) else { panic!("it is a request") };
         for (era, code) in [(Era::Legacy, -32002), (Era::Modern, -32602)] {
             assert_eq!(answer(&request, era, Status::default).unwrap_err().code, code);
         }

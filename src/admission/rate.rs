@@ -290,7 +290,7 @@ mod tests {
     fn call(tool: &str) -> Message {
         let params = format!(r#"{{"name":"{tool}","arguments":{{}}}}"#);
         let text = format!(r#"{{"jsonrpc":"2.0","id":1,"method":"tools/call","params":{params}}}"#);
-        parse(text.as_bytes()).unwrap()
+        parse(text.to_owned()).unwrap()
     }
 
     fn let_through(rates: &ClientRates, user: &str, address: &str, message: &Message) -> usize {
@@ -300,7 +300,7 @@ mod tests {
 
     #[test]
     fn each_client_has_its_own_rate_and_loopback_none() {
-        let ping = parse(br#"{"jsonrpc":"2.0","id":1,"method":"ping"}"#).unwrap();
+        let ping = parse(r#"{"jsonrpc":"2.0","id":1,"method":"ping"}"#).unwrap();
         let rates = rates(|_| {});
         // A few more are let through while the loop runs.
         for (user, address) in [(ANONYMOUS, "10.0.0.1"), (ANONYMOUS, "10.0.0.2"), ("ada", "10.0.0.1")] {
@@ -333,7 +333,7 @@ mod tests {
 
     #[test]
     fn a_million_addresses_take_bounded_memory_and_are_forgotten() {
-        let (rates, ping) = (rates(|_| {}), parse(br#"{"jsonrpc":"2.0","id":1,"method":"ping"}"#).unwrap());
+        let (rates, ping) = (rates(|_| {}), parse(r#"{"jsonrpc":"2.0","id":1,"method":"ping"}"#).unwrap());
         let user = Arc::from(ANONYMOUS);
         let passed =
             (0..1_000_000_u32).filter(|n| rates.check(&user, IpAddr::from(n.to_be_bytes()), &ping).is_ok());

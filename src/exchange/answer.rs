@@ -1,9 +1,8 @@
 //! Response of a request, encoded.
 
 use bytes::Bytes;
-use serde_json::value::RawValue;
 
-use crate::mcp::{Id, RpcError, encode_error, encode_error_without_id, encode_result};
+use crate::mcp::{Id, RawJson, RpcError, encode_error, encode_error_without_id, encode_result};
 use crate::refusal::Refusal;
 
 /// The last message of a request, encoded.
@@ -18,8 +17,13 @@ pub struct EncodedResponse {
 }
 
 impl EncodedResponse {
-    pub(super) fn result(id: &Id, result: &RawValue) -> EncodedResponse {
-        EncodedResponse { body: encode_result(id, result), status: 200, error_code: None }
+    pub(super) fn result(id: &Id, result: &RawJson) -> EncodedResponse {
+        EncodedResponse::of(encode_result(id, result))
+    }
+
+    /// The response that `body` is, which has a result.
+    pub(super) fn of(body: Bytes) -> EncodedResponse {
+        EncodedResponse { body, status: 200, error_code: None }
     }
 
     pub(super) fn fault(id: &Id, fault: &RpcError) -> EncodedResponse {

@@ -7,10 +7,9 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use futures_util::future::join_all;
-use serde_json::value::RawValue;
 
 use super::{Exchange, MessageOrigin, Rejected, Reply, Revision, VersionHeader, detect_revision};
-use crate::mcp::{Era, Message, Method, RpcError, parse, scan};
+use crate::mcp::{Era, Message, Method, RpcError, parse, split_batch};
 
 /// The last revision that has them.
 const LAST_REVISION: &str = "2025-03-26";
@@ -25,7 +24,7 @@ impl Exchange {
     /// The fault of the first message that cannot be read or does not belong there; then none is served.
     pub(super) fn read_batch(
         &self,
-        frame: &[u8],
+        frame: &Bytes,
         from: &MessageOrigin,
     ) -> Result<Option<Vec<Message>>, Rejected> {
         let text = frame.strip_prefix("\u{feff}".as_bytes()).unwrap_or(frame);
@@ -36,8 +35,7 @@ impl Exchange {
         if !session.is_ok_and(|session| session.params().version.as_str() <= LAST_REVISION) {
             return Ok(None);
         }
-        let members: Vec<&RawValue> =
-            serde_json::from_str(scan(frame)?).map_err(|error| RpcError::parse(error.to_string()))?;
+        let members = split_batch(frame.clone())?;
         if members.is_empty() || members.len() > MESSAGES_MAX {
             return Err(RpcError::invalid_request(format!("a batch has 1 to {MESSAGES_MAX} messages")).into());
         }
@@ -74,8 +72,8 @@ impl Exchange {
     }
 }
 
-fn read_one(member: &RawValue, version: VersionHeader<'_>) -> Result<Message, Rejected> {
-    let message = parse(member.get().as_bytes())?;
+fn read_one(member: Bytes, version: VersionHeader<'_>) -> Result<Message, Rejected> {
+    let message = parse(member)?;
     let is_modern = detect_revision(&message, version)?.era() == Era::Modern;
     match &message {
         Message::Request(request) if is_modern || request.method == Method::Initialize => {

@@ -1,9 +1,7 @@
 //! Limits for names and descriptions in a message: everything that is stored, compared or forwarded has its
 //! own limit, far below that of a whole message.
 
-use serde_json::value::RawValue;
-
-use crate::mcp::{RawObject, Request, RpcError};
+use crate::mcp::{RawJson, RawObject, Request, RpcError};
 
 /// Longest name, URI, cursor or task id in a request, as JSON. Many of them are kept and compared.
 const NAME_BYTES_MAX: usize = 8_192;
@@ -45,7 +43,7 @@ pub(super) fn described<'a>(
     params: &'a RawObject,
     member: &str,
     bytes_max: usize,
-) -> Result<Option<&'a RawValue>, RpcError> {
+) -> Result<Option<&'a RawJson>, RpcError> {
     let Some(value) = params.present(member) else { return Ok(None) };
     match value.get().len() {
         length if length > bytes_max => Err(too_long(&format!("params.{member}"), length, bytes_max)),

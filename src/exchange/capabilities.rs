@@ -1,6 +1,6 @@
 //! Facts of the catalog about a request: whether it is offered, and whether it could be sent twice.
 
-use crate::mcp::{Catalog, Era, Method, RawObject, Request};
+use crate::mcp::{Catalog, Era, Method, Request};
 
 /// Whether clients of `era` may send `method`, according to the protocol and to `catalog`.
 pub(super) fn offered(catalog: &Catalog, era: Era, method: &Method) -> bool {
@@ -9,7 +9,7 @@ pub(super) fn offered(catalog: &Catalog, era: Era, method: &Method) -> bool {
 
 /// Whether the capability `name` has the flag `flag`: `tools.listChanged`, `resources.subscribe`, ...
 pub(super) fn has_flag(catalog: &Catalog, name: &str, flag: &str) -> bool {
-    let capability = catalog.offers.0.read::<RawObject>(name).ok().flatten();
+    let capability = catalog.offers.0.object(name);
     capability.is_some_and(|members| members.get(flag).is_some_and(|value| value.get() == "true"))
 }
 
@@ -20,8 +20,8 @@ pub(super) fn may_be_repeated(catalog: &Catalog, request: &Request) -> bool {
     }
     let Some(name) = request.params.text("name") else { return false };
     let tool = catalog.tools.items.iter().find(|tool| *tool.key == *name);
-    let tool = tool.and_then(|tool| RawObject::parse(tool.raw.get()).ok());
-    let hints = tool.and_then(|tool| tool.read::<RawObject>("annotations").ok().flatten());
+    let tool = tool.and_then(|tool| tool.raw.to_object().ok());
+    let hints = tool.and_then(|tool| tool.object("annotations"));
     let says = |hint: &str| hints.as_ref().is_some_and(|hints| matches!(hints.read(hint), Ok(Some(true))));
     says("idempotentHint") || says("readOnlyHint")
 }
@@ -33,7 +33,8 @@ mod tests {
 
     #[test]
     fn a_method_without_its_capability_does_not_exist() {
-        let offers = RawObject::parse(r#"{"tools":{"listChanged":true},"resources":{}}"#).unwrap();
+        let offers =
+            crate::mcp::RawObject::parse(r#"{"tools":{"listChanged":true},"resources":{}}"#).unwrap();
         let catalog = Catalog { offers: ServerCapabilities(offers), ..Catalog::default() };
         for (method, there) in [
             ("tools/call", true),

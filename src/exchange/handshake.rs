@@ -2,11 +2,11 @@
 
 use std::sync::Arc;
 
-use serde_json::value::RawValue;
-
 use super::answer::refused;
 use super::{EncodedResponse, Exchange, MessageOrigin, Rejected, Reply, bounds};
-use crate::mcp::{ClientCapabilities, Era, LEGACY_LATEST, RawObject, Request, RpcError, Version, raw};
+use crate::mcp::{
+    ClientCapabilities, Era, LEGACY_LATEST, RawJson, RawObject, Request, RpcError, Version, raw,
+};
 use crate::refusal::Refusal;
 use crate::session::{Session, SessionParams, Shortage};
 
@@ -75,17 +75,17 @@ impl Exchange {
         let version = Version::known(&asked).filter(|version| version.era() == Era::Legacy);
         let capabilities = bounds::described(params, "capabilities", CAPABILITIES_BYTES_MAX)?;
         let client_info = bounds::described(params, "clientInfo", CLIENT_INFO_BYTES_MAX)?;
-        let bytes = |raw: Option<&RawValue>| raw.map_or(0, |raw| raw.get().len());
+        let bytes = |raw: Option<&RawJson>| raw.map_or(0, |raw| raw.get().len());
         Ok(SessionParams {
             described_bytes: bytes(capabilities) + bytes(client_info),
             address: from.address,
             principal: from.principal.clone(),
             version: version.unwrap_or(LEGACY_LATEST),
             capabilities: Arc::new(match capabilities {
-                Some(capabilities) => ClientCapabilities::read(capabilities)?,
+                Some(capabilities) => ClientCapabilities::read(&capabilities.detached())?,
                 None => ClientCapabilities::default(),
             }),
-            client_info: client_info.map(|info| Arc::from(info.to_owned())),
+            client_info: client_info.map(RawJson::detached),
         })
     }
 }

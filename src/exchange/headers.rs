@@ -137,7 +137,7 @@ mod tests {
     use crate::mcp::{Message, parse};
 
     fn request(body: &str) -> Request {
-        let Message::Request(request) = parse(body.as_bytes()).unwrap() else { panic!("no request") };
+        let Message::Request(request) = parse(body.to_owned()).unwrap() else { panic!("no request") };
         request
     }
 

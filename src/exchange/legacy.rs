@@ -4,7 +4,6 @@ use std::hash::{DefaultHasher, Hash as _, Hasher as _};
 use std::sync::Arc;
 use std::time::Duration;
 
-use serde_json::value::RawValue;
 use tracing::Instrument as _;
 
 use super::answer::refused;
@@ -12,7 +11,7 @@ use super::spans::{end_span, log_span};
 use super::{EncodedResponse, Exchange, MessageOrigin, PendingCall, Rejected, Reply, capabilities};
 use crate::admission::Slot;
 use crate::mcp::{
-    Caller, Era, LogLevel, Method, Notification, RawObject, Request, Responder, Routing, RpcError,
+    Caller, Era, LogLevel, Method, Notification, RawJson, RawObject, Request, Responder, Routing, RpcError,
     SessionPort, code,
 };
 use crate::refusal::Refusal;
@@ -114,7 +113,7 @@ impl Exchange {
         session: &Arc<Session>,
         caller: &Caller,
         responder: &Responder,
-    ) -> Result<Box<RawValue>, RpcError> {
+    ) -> Result<RawJson, RpcError> {
         let empty = || RawObject::new().to_raw();
         let method = &request.method;
         if *method == Method::Ping {
@@ -168,7 +167,7 @@ impl Exchange {
         request: &Request,
         caller: &Caller,
         responder: &Responder,
-    ) -> Result<Box<RawValue>, RpcError> {
+    ) -> Result<RawJson, RpcError> {
         tokio::select! {
             biased;
             served = self.router.serve(request, caller, responder) => {

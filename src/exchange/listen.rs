@@ -9,7 +9,6 @@ use std::collections::{HashMap, HashSet};
 use std::sync::Arc;
 use std::time::Duration;
 
-use serde_json::value::RawValue;
 use tokio::sync::broadcast::error::RecvError;
 use tokio::sync::{OwnedSemaphorePermit, broadcast, watch};
 
@@ -20,8 +19,8 @@ use super::subscription_guard::SubscriptionGuard;
 use super::{EncodedResponse, Exchange, bounds, capabilities};
 use crate::admission::Slot;
 use crate::mcp::{
-    Caller, Catalog, Disconnected, Era, Event, Id, ListKind, Method, RawObject, Request, Responder, RpcError,
-    TaskName, add_server_meta, encode_notification, raw,
+    Caller, Catalog, Disconnected, Era, Event, Id, ListKind, Method, RawJson, RawObject, Request, Responder,
+    RpcError, TaskName, add_server_meta, encode_notification, raw,
 };
 use crate::refusal::Refusal;
 
@@ -104,7 +103,7 @@ fn read(request: &Request, catalog: &Catalog) -> Result<(Filter, HashSet<String>
 
 impl Filter {
     /// As it is acknowledged.
-    fn to_raw(&self) -> Box<RawValue> {
+    fn to_raw(&self) -> RawJson {
         let mut honoured = RawObject::new();
         for kind in FLAGGED {
             if self.lists.contains(&kind) {
@@ -233,21 +232,19 @@ impl Listening {
         mut params: RawObject,
     ) -> Result<(), Disconnected> {
         let meta = match params.get("_meta") {
-            Some(meta) => RawObject::parse(meta.get()).unwrap_or_default(),
+            Some(meta) => meta.to_object().unwrap_or_default(),
             None => RawObject::new(),
         };
         params.set("_meta", self.tagged(meta));
         responder.send(encode_notification(method, Some(&params.to_raw()))).await
     }
 
-    fn meta(&self) -> Box<RawValue> {
+    fn meta(&self) -> RawJson {
         self.tagged(RawObject::new())
     }
 
-    fn tagged(&self, mut meta: RawObject) -> Box<RawValue> {
-        let Ok(id) = RawValue::from_string(self.id.as_json().to_owned()) else {
-            unreachable!("an id is JSON")
-        };
+    fn tagged(&self, mut meta: RawObject) -> RawJson {
+        let Ok(id) = RawJson::parse(self.id.as_json().to_owned()) else { unreachable!("an id is JSON") };
         meta.set(SUBSCRIPTION_ID, id);
         meta.to_raw()
     }

@@ -4,12 +4,11 @@
 use std::sync::Arc;
 
 use parking_lot::Mutex;
-use serde_json::value::RawValue;
 
 use super::{EncodedResponse, Exchange};
 use crate::mcp::{
-    Catalog, Era, ListKind, Method, RawObject, Request, Routing, Version, add_cache_meta, add_server_meta,
-    raw,
+    Catalog, Era, ListKind, Method, RawJson, RawObject, Request, Routing, Version, add_cache_meta,
+    add_server_meta, raw,
 };
 
 /// Time for which a client may cache `server/discover`; listeners are notified of changed lists at once.
@@ -17,7 +16,7 @@ const DISCOVER_TTL_MS: u64 = 60_000;
 
 /// The answer to `server/discover` of the newest catalog.
 #[derive(Default)]
-pub(super) struct Discovered(Mutex<Option<(Arc<Catalog>, Arc<RawValue>)>>);
+pub(super) struct Discovered(Mutex<Option<(Arc<Catalog>, RawJson)>>);
 
 impl Exchange {
     /// Resolves when `method` may be answered: lists, and what the node says of itself, wait until all
@@ -33,7 +32,7 @@ impl Exchange {
     /// The requested page of the list `kind`.
     pub(super) fn list(&self, era: Era, kind: ListKind, request: &Request) -> EncodedResponse {
         let started_us = self.clock.monotonic_us();
-        let stamp = |result: Box<RawValue>| match (era, request.method.ttl_ms()) {
+        let stamp = |result: RawJson| match (era, request.method.ttl_ms()) {
             (Era::Legacy, _) => result,
             (Era::Modern, None) => add_server_meta(&result, &self.server_info),
             (Era::Modern, Some(ttl_ms)) => {
@@ -49,20 +48,20 @@ impl Exchange {
     }
 
     /// The result of `server/discover`.
-    pub(super) fn discover(&self) -> Arc<RawValue> {
+    pub(super) fn discover(&self) -> RawJson {
         let catalog = self.router.newest(Era::Modern);
         let mut newest = self.discovered.0.lock();
         match &*newest {
             Some((of, result)) if Arc::ptr_eq(of, &catalog) => result.clone(),
             _ => {
-                let result = Arc::<RawValue>::from(self.discovered_now(&catalog));
+                let result = self.discovered_now(&catalog);
                 *newest = Some((catalog, result.clone()));
                 result
             }
         }
     }
 
-    fn discovered_now(&self, catalog: &Catalog) -> Box<RawValue> {
+    fn discovered_now(&self, catalog: &Catalog) -> RawJson {
         let mut result = RawObject::new();
         result.set("supportedVersions", raw(Version::all(Era::Modern)));
         result.set("capabilities", catalog.offers.0.to_raw());

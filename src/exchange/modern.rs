@@ -16,7 +16,8 @@ use super::{
 use crate::admission::Slot;
 use crate::client_address::address_block;
 use crate::mcp::{
-    Caller, ClientCapabilities, Era, Method, Request, Responder, Routing, RpcError, Version, add_server_meta,
+    Caller, ClientCapabilities, Era, Method, Request, Responder, Routing, RpcError, Version,
+    encode_modern_result,
 };
 
 impl Exchange {
@@ -45,7 +46,7 @@ impl Exchange {
         let id = from.headers.is_none().then(|| request.id.clone());
         if *method == Method::Listen {
             let listening = listen::open(self, &request, &caller).map_err(refuse)?;
-            let work = Box::pin(listening.run(self.clone(), caller, responder, from.slot.clone()));
+            let work = Box::pin(listening.run(self.clone(), caller.detached(), responder, from.slot.clone()));
             let call = PendingCall::new(work, frames, None, cancelled).listening();
             return Ok(Reply::Events(self.events(call, None).named(id)));
         }
@@ -73,7 +74,7 @@ impl Exchange {
         let served = served.and_then(|result| questions::check(result, &caller.capabilities));
         end_span(&request, &served);
         let outcome = match served {
-            Ok(result) => EncodedResponse::result(&request.id, &add_server_meta(&result, &self.server_info)),
+            Ok(result) => EncodedResponse::of(encode_modern_result(&request.id, &result, &self.server_info)),
             Err(fault) => EncodedResponse::fault(&request.id, &fault),
         };
         self.count_answer(&request.method, started_us, outcome.error_code);
@@ -91,14 +92,14 @@ pub(super) fn caller_of(
     principal: Arc<str>,
     address: IpAddr,
 ) -> Result<Caller, RpcError> {
-    let capabilities = request.meta.client_capabilities.as_deref();
+    let capabilities = request.meta.client_capabilities.as_ref();
     let capabilities = capabilities.ok_or_else(|| missing("clientCapabilities"))?;
     Ok(Caller {
         version,
         principal,
         address,
         capabilities: Arc::new(ClientCapabilities::read(capabilities)?),
-        client_info: request.meta.client_info.clone().map(Arc::from),
+        client_info: request.meta.client_info.clone(),
         log_level: request.meta.log_level,
         session: None,
     })

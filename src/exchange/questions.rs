@@ -3,24 +3,23 @@
 //! For the client, this node is the server, even if an upstream asks. A question that needs an undeclared
 //! capability must not reach the client.
 
-use serde_json::value::RawValue;
 use serde_json::{Map, Value};
 
-use crate::mcp::{ClientCapabilities, Method, RawObject, RpcError, input_required};
+use crate::mcp::{ClientCapabilities, Method, RawJson, RpcError, input_required};
 
 /// `result`, or an error if it asks for something that `client` has not declared.
 ///
 /// # Errors
 /// -32021 with every capability that is lacking.
-pub(super) fn check(result: Box<RawValue>, client: &ClientCapabilities) -> Result<Box<RawValue>, RpcError> {
-    let questions =
-        input_required(&result).and_then(|asked| asked.read::<RawObject>("inputRequests").ok().flatten());
+pub(super) fn check(result: RawJson, client: &ClientCapabilities) -> Result<RawJson, RpcError> {
+    let questions = input_required(&result).and_then(|asked| asked.object("inputRequests"));
     let Some(questions) = questions else { return Ok(result) };
     let mut lacking = Map::new();
     for (_, question) in questions.iter() {
-        let Ok(question) = RawObject::parse(question.get()) else { continue };
+        let Ok(question) = question.to_object() else { continue };
         let method = Method::from(&*question.text("method").unwrap_or_default());
-        let mode = question.read::<RawObject>("params").ok().flatten().and_then(|params| params.text("mode"));
+        let params = question.object("params").unwrap_or_default();
+        let mode = params.text("mode");
         if let Some(Value::Object(needs)) = client.lacks(&method, mode.as_deref()) {
             for (name, members) in needs {
                 merge(lacking.entry(name).or_insert(Value::Object(Map::new())), members);

@@ -3,13 +3,12 @@
 use std::sync::Arc;
 
 use bytes::Bytes;
-use serde_json::value::RawValue;
 use tokio_util::sync::CancellationToken;
 
 use super::modern::caller_of;
 use super::{Exchange, Revision, VersionHeader, detect_revision};
 use crate::mcp::{
-    CallResult, Caller, Message, Outbound, Request, Responder, RpcError, encode_request, parse,
+    CallResult, Caller, Message, Outbound, RawJson, Request, Responder, RpcError, encode_request, parse,
 };
 use crate::relay::{RelayedAnswer, RelayedRequest};
 
@@ -39,7 +38,7 @@ impl Exchange {
             }
         };
         for message in answer.messages {
-            let _ = responder.send(Bytes::from(message.get().to_owned())).await;
+            let _ = responder.send(message.into_bytes()).await;
         }
         answer.outcome
     }
@@ -51,8 +50,8 @@ impl Exchange {
         RelayedAnswer { messages, outcome }
     }
 
-    async fn serve_relayed(&self, relayed: RelayedRequest, messages: &mut Vec<Box<RawValue>>) -> CallResult {
-        let message = parse(relayed.message.get().as_bytes()).map_err(|(_, fault)| fault)?;
+    async fn serve_relayed(&self, relayed: RelayedRequest, messages: &mut Vec<RawJson>) -> CallResult {
+        let message = parse(relayed.message.into_bytes()).map_err(|(_, fault)| fault)?;
         let revision =
             detect_revision(&message, VersionHeader::NoSuchThing).map_err(|refused| refused.fault)?;
         let (Message::Request(request), Revision::Modern(version)) = (message, revision) else {
@@ -76,6 +75,6 @@ impl Exchange {
     }
 }
 
-fn raw_of(message: &Bytes) -> Result<Box<RawValue>, RpcError> {
+fn raw_of(message: &Bytes) -> Result<RawJson, RpcError> {
     serde_json::from_slice(message).map_err(|error| RpcError::internal(error.to_string()))
 }

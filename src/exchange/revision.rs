@@ -124,7 +124,7 @@ mod tests {
     use crate::mcp::parse;
 
     fn of(body: &str, header: VersionHeader<'_>) -> Result<Revision, i64> {
-        detect_revision(&parse(body.as_bytes()).unwrap(), header).map_err(|refused| {
+        detect_revision(&parse(body.to_owned()).unwrap(), header).map_err(|refused| {
             assert_eq!(refused.fault.status, 400);
             refused.fault.code
         })
@@ -173,7 +173,7 @@ mod tests {
         let unknown = request("server/discover", Some("v999.0.0"));
         assert_eq!(of(&unknown, NEVER), Err(-32022));
         assert_eq!(of(&unknown, NOW), Err(-32020));
-        let refused = detect_revision(&parse(unknown.as_bytes()).unwrap(), NEVER).unwrap_err();
+        let refused = detect_revision(&parse(unknown.to_owned()).unwrap(), NEVER).unwrap_err();
         let data = refused.fault.data.unwrap();
         assert_eq!(data.get(), r#"{"requested":"v999.0.0","supported":["2026-07-28"]}"#);
     }

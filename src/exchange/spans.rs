@@ -1,10 +1,9 @@
 //! The span of a client's request, with names and attributes of the OpenTelemetry conventions for MCP.
 
-use serde_json::value::RawValue;
 use tracing::Span as LogSpan;
 
 use super::{Exchange, MessageOrigin, Revision};
-use crate::mcp::{Message, Method, RawObject, Request, RpcError, is_tool_error};
+use crate::mcp::{Message, Method, RawJson, Request, RpcError, is_tool_error};
 use crate::telemetry::{OpenSpan, TraceHeaders};
 
 impl Exchange {
@@ -21,8 +20,11 @@ impl Exchange {
             return None;
         }
         let sent = request.meta.traceparent.clone().map(|traceparent| {
-            let meta = request.params.read::<RawObject>("_meta").ok().flatten();
-            TraceHeaders { traceparent, tracestate: meta.and_then(|meta| meta.text("tracestate")) }
+            let meta = request.params.object("_meta");
+            TraceHeaders {
+                traceparent,
+                tracestate: meta.and_then(|meta| meta.text("tracestate").map(String::from)),
+            }
         });
         let header = from.header("traceparent").map(|traceparent| TraceHeaders {
             traceparent: traceparent.to_owned(),
@@ -40,7 +42,7 @@ impl Exchange {
         if let Some(id) = &from.session_id {
             span.set("mcp.session.id", id.to_owned());
         }
-        let named = |name| request.params.text(name);
+        let named = |name| request.params.text(name).map(String::from);
         match request.method {
             Method::ToolsCall => {
                 span.set("gen_ai.operation.name", "execute_tool");
@@ -70,7 +72,7 @@ pub(super) fn log_span(request: &Request) -> LogSpan {
 }
 
 /// Notes how a request was answered.
-pub(super) fn end_span(request: &Request, served: &Result<Box<RawValue>, RpcError>) {
+pub(super) fn end_span(request: &Request, served: &Result<RawJson, RpcError>) {
     if let Err(fault) = served {
         tracing::debug!(
             method = &*request.method,

@@ -4,11 +4,10 @@ use std::net::IpAddr;
 use std::sync::Arc;
 
 use bytes::Bytes;
-use serde_json::value::RawValue;
 use serde_json::{Value, json};
 use tokio_util::sync::CancellationToken;
 
-use super::{Era, LogLevel, Method, RawObject, RpcError, ServerRequests, Version};
+use super::{Era, LogLevel, Method, RawJson, RawObject, RpcError, ServerRequests, Version};
 
 /// The principal of clients without credentials; many people share it.
 pub const ANONYMOUS: &str = "anonymous";
@@ -25,7 +24,7 @@ pub struct Caller {
     /// Questions that the client takes.
     pub capabilities: Arc<ClientCapabilities>,
     /// `clientInfo`, raw, where the client sent it.
-    pub client_info: Option<Arc<RawValue>>,
+    pub client_info: Option<RawJson>,
     /// Least severe log message wanted; `None`: none at all.
     pub log_level: Option<LogLevel>,
     /// The legacy session the request belongs to; `None` in the modern era.
@@ -37,6 +36,13 @@ impl Caller {
     #[must_use]
     pub fn era(&self) -> Era {
         self.version.era()
+    }
+
+    /// A copy that does not keep the request's message in memory.
+    #[must_use]
+    pub fn detached(self) -> Caller {
+        let capabilities = Arc::new(ClientCapabilities { members: self.capabilities.members.detached() });
+        Caller { capabilities, client_info: self.client_info.as_ref().map(RawJson::detached), ..self }
     }
 }
 
@@ -76,8 +82,8 @@ impl ClientCapabilities {
     ///
     /// # Errors
     /// -32602 if it is not an object.
-    pub fn read(value: &RawValue) -> Result<ClientCapabilities, RpcError> {
-        RawObject::parse(value.get()).map(|members| ClientCapabilities { members }).map_err(|error| {
+    pub fn read(value: &RawJson) -> Result<ClientCapabilities, RpcError> {
+        value.to_object().map(|members| ClientCapabilities { members }).map_err(|error| {
             RpcError::invalid_params(format!("client capabilities: {error}")).with_status(400)
         })
     }
@@ -91,14 +97,14 @@ impl ClientCapabilities {
     /// Whether `name` has the member `member`: `elicitation` has `url`, `roots` has `listChanged`, ...
     #[must_use]
     pub fn has_under(&self, name: &str, member: &str) -> bool {
-        let members = self.members.get(name).map(|value| RawObject::parse(value.get()));
+        let members = self.members.get(name).map(|value| value.to_object());
         matches!(members, Some(Ok(members)) if members.present(member).is_some())
     }
 
     /// Whether `extensions[name]` is declared.
     #[must_use]
     pub fn has_extension(&self, name: &str) -> bool {
-        let extensions = self.members.get("extensions").map(|value| RawObject::parse(value.get()));
+        let extensions = self.members.get("extensions").map(|value| value.to_object());
         matches!(extensions, Some(Ok(extensions)) if extensions.present(name).is_some())
     }
 
@@ -132,7 +138,7 @@ impl ClientCapabilities {
 
     /// All members, raw.
     #[must_use]
-    pub fn to_raw(&self) -> Box<RawValue> {
+    pub fn to_raw(&self) -> RawJson {
         self.members.to_raw()
     }
 }

@@ -2,9 +2,7 @@
 
 use std::sync::Arc;
 
-use serde_json::value::RawValue;
-
-use super::{Era, Method, RawObject, entry};
+use super::{Era, Method, RawJson, RawObject, entry};
 
 /// The four lists of the protocol.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
@@ -25,13 +23,13 @@ pub struct Item {
     /// `name`, `uri` or `uriTemplate`.
     pub key: Arc<str>,
     /// The whole object, as the provider wrote it where that fits.
-    pub raw: Arc<RawValue>,
+    pub raw: RawJson,
 }
 
 impl Item {
     /// An entry of the list `kind` that every client takes; `None` if `value` cannot be one.
     #[must_use]
-    pub fn read(kind: ListKind, value: &RawValue) -> Option<Item> {
+    pub fn read(kind: ListKind, value: &RawJson) -> Option<Item> {
         Item::check(kind, value).ok()
     }
 
@@ -40,15 +38,15 @@ impl Item {
     ///
     /// # Errors
     /// One line that names the entry and the member for which `value` cannot be one.
-    pub fn check(kind: ListKind, value: &RawValue) -> Result<Item, String> {
+    pub fn check(kind: ListKind, value: &RawJson) -> Result<Item, String> {
         let noun = kind.noun();
-        let mut members = RawObject::parse(value.get()).map_err(|error| format!("{noun}: {error}"))?;
-        let key = members.text(kind.key());
+        let mut members = value.to_object().map_err(|error| format!("{noun}: {error}"))?;
+        let key = members.text(kind.key()).map(String::from);
         let named = || key.as_ref().map_or_else(|| noun.to_owned(), |key| format!("{noun} {key:?}"));
         let is_mended = entry::mend(kind, &mut members).map_err(|why| format!("{}: {why}", named()))?;
         let raw = if is_mended { members.to_raw() } else { value.to_owned() };
         let key = key.ok_or_else(|| format!("{noun}: {} is missing", kind.key()))?;
-        Ok(Item { key: key.into(), raw: Arc::from(raw) })
+        Ok(Item { key: key.into(), raw })
     }
 }
 
@@ -60,12 +58,12 @@ impl Item {
         if !self.raw.get().contains(member) {
             return None;
         }
-        let mut members = RawObject::parse(self.raw.get()).ok()?;
+        let mut members = self.raw.to_object().ok()?;
         let is_mended = match era {
             Era::Legacy => entry::mend_for_legacy(&mut members),
             Era::Modern => members.remove(member).is_some(),
         };
-        is_mended.then(|| Item { key: self.key.clone(), raw: Arc::from(members.to_raw()) })
+        is_mended.then(|| Item { key: self.key.clone(), raw: members.to_raw() })
     }
 }
 

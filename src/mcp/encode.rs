@@ -1,14 +1,28 @@
 //! Messages to bytes, without building a tree.
 
 use bytes::Bytes;
-use serde_json::value::RawValue;
+use smallvec::SmallVec;
 
-use super::{Id, RpcError, raw};
+use super::answer::with_server_meta;
+use super::raw_object::escaped;
+use super::{Id, RawJson, RawObject, RpcError, raw};
+
+const START: &str = r#"{"jsonrpc":"2.0","id":"#;
+const RESULT: &str = r#","result":"#;
 
 /// `{"jsonrpc":"2.0","id":…,"result":…}`
 #[must_use]
-pub fn encode_result(id: &Id, result: &RawValue) -> Bytes {
-    let parts = [r#"{"jsonrpc":"2.0","id":"#, id.as_json(), r#","result":"#, result.get(), "}"];
+pub fn encode_result(id: &Id, result: &RawJson) -> Bytes {
+    let parts = [START, id.as_json(), RESULT, result.get(), "}"];
+    Bytes::from(parts.concat())
+}
+
+/// A result with the members that [`add_server_meta`](super::add_server_meta) adds.
+#[must_use]
+pub fn encode_modern_result(id: &Id, result: &RawJson, server_info: &RawJson) -> Bytes {
+    let mut parts = SmallVec::<[&str; 12]>::from_slice(&[START, id.as_json(), RESULT]);
+    parts.extend_from_slice(&with_server_meta(result, server_info));
+    parts.push("}");
     Bytes::from(parts.concat())
 }
 
@@ -33,16 +47,25 @@ fn encode_error_under(id: Option<&str>, fault: &RpcError) -> Bytes {
 
 /// `{"jsonrpc":"2.0","method":…,"params":…}`
 #[must_use]
-pub fn encode_notification(method: &str, params: Option<&RawValue>) -> Bytes {
+pub fn encode_notification(method: &str, params: Option<&RawJson>) -> Bytes {
     let params = params.map(|params| format!(r#","params":{params}"#)).unwrap_or_default();
     Bytes::from(format!(r#"{{"jsonrpc":"2.0","method":{}{params}}}"#, raw(method)))
 }
 
 /// `{"jsonrpc":"2.0","id":…,"method":…,"params":…}`
 #[must_use]
-pub fn encode_request(id: &Id, method: &str, params: Option<&RawValue>) -> Bytes {
+pub fn encode_request(id: &Id, method: &str, params: Option<&RawJson>) -> Bytes {
     let (method, name) = (raw(method), if params.is_some() { r#","params":"# } else { "" });
-    let params = params.map_or("", RawValue::get);
-    let parts = [r#"{"jsonrpc":"2.0","id":"#, id.as_json(), r#","method":"#, method.get(), name, params, "}"];
+    let params = params.map_or("", RawJson::get);
+    let parts = [START, id.as_json(), r#","method":"#, method.get(), name, params, "}"];
     Bytes::from(parts.concat())
+}
+
+/// A request whose `params` are written directly into the message, or left out if there are none.
+#[must_use]
+pub fn encode_call(id: &Id, method: &str, params: &RawObject) -> Bytes {
+    if params.is_empty() {
+        return encode_request(id, method, None);
+    }
+    params.between(&[START, id.as_json(), r#","method":""#, &escaped(method), r#"","params":"#], "}").into()
 }

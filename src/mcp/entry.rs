@@ -6,9 +6,8 @@
 //! is missing. Members that no revision defines stay unchanged.
 
 use serde_json::json;
-use serde_json::value::RawValue;
 
-use super::{ListKind, RawObject, raw};
+use super::{ListKind, RawJson, RawObject, raw};
 
 /// Shape of a value.
 enum Shape {
@@ -163,7 +162,7 @@ pub(super) fn mend_for_legacy(members: &mut RawObject) -> bool {
 }
 
 /// Sets `member` if it is missing or null.
-fn complete(members: &mut RawObject, member: &str, value: impl FnOnce() -> Option<Box<RawValue>>) -> bool {
+fn complete(members: &mut RawObject, member: &str, value: impl FnOnce() -> Option<RawJson>) -> bool {
     if members.present(member).is_some() {
         return false;
     }
@@ -194,7 +193,7 @@ fn hold(members: &mut RawObject, rules: &[Rule]) -> Result<bool, String> {
 }
 
 /// `None` if `value` has the shape, else the value that has it.
-fn fit(value: &RawValue, shape: &Shape) -> Result<Option<Box<RawValue>>, String> {
+fn fit(value: &RawJson, shape: &Shape) -> Result<Option<RawJson>, String> {
     let text = || serde_json::from_str::<String>(value.get());
     let first = value.get().bytes().next().unwrap_or_default();
     let fits = |fits: bool, what: &str| if fits { Ok(None) } else { Err(format!("is no {what}")) };
@@ -211,7 +210,7 @@ fn fit(value: &RawValue, shape: &Shape) -> Result<Option<Box<RawValue>>, String>
         Shape::Schema => Ok(with_objects(value)),
         Shape::ObjectSchema => {
             let mended = with_objects(value);
-            let typed = fit_object(mended.as_deref().unwrap_or(value), |members| {
+            let typed = fit_object(mended.as_ref().unwrap_or(value), |members| {
                 let is_typed = complete(members, "type", || Some(raw("object")));
                 Ok(hold(members, OBJECT_SCHEMA)? || is_typed)
             })?;
@@ -230,21 +229,21 @@ const OBJECT_SCHEMA: &[Rule] = &[
 /// An object that cannot be read member by member (too many, or repeated keys) is passed on as it is: clients
 /// read it.
 fn fit_object(
-    value: &RawValue,
+    value: &RawJson,
     mend: impl FnOnce(&mut RawObject) -> Result<bool, String>,
-) -> Result<Option<Box<RawValue>>, String> {
-    let Ok(mut members) = RawObject::parse(value.get()) else { return Ok(None) };
+) -> Result<Option<RawJson>, String> {
+    let Ok(mut members) = value.to_object() else { return Ok(None) };
     let is_mended = mend(&mut members)?;
     Ok((is_mended || is_empty_list(value)).then(|| members.to_raw()))
 }
 
 /// Whether this is `[]`, as PHP writes an empty object.
-fn is_empty_list(value: &RawValue) -> bool {
+fn is_empty_list(value: &RawJson) -> bool {
     value.get() == "[]"
 }
 
 /// The schema with `{}` for `[]` wherever JSON Schema has an object; `None` if nothing changes.
-fn with_objects(schema: &RawValue) -> Option<Box<RawValue>> {
+fn with_objects(schema: &RawJson) -> Option<RawJson> {
     with_members(schema, |name, value| match name {
         "properties" | "patternProperties" | "$defs" | "definitions" | "dependentSchemas" => {
             with_members(value, |_, schema| with_objects(schema))
@@ -261,8 +260,8 @@ fn with_objects(schema: &RawValue) -> Option<Box<RawValue>> {
         | "unevaluatedItems"
         | "unevaluatedProperties" => with_objects(value),
         "allOf" | "anyOf" | "oneOf" | "prefixItems" => {
-            let schemas: Vec<Box<RawValue>> = serde_json::from_str(value.get()).ok()?;
-            let mended: Vec<Option<_>> = schemas.iter().map(|schema| with_objects(schema)).collect();
+            let schemas: Vec<RawJson> = serde_json::from_str(value.get()).ok()?;
+            let mended: Vec<Option<_>> = schemas.iter().map(with_objects).collect();
             let is_changed = mended.iter().any(Option::is_some);
             let all = mended.into_iter().zip(schemas).map(|(mended, schema)| mended.unwrap_or(schema));
             is_changed.then(|| raw(&all.collect::<Vec<_>>()))
@@ -272,24 +271,20 @@ fn with_objects(schema: &RawValue) -> Option<Box<RawValue>> {
 }
 
 /// The object with what `mend` makes of its members; `None` if nothing changes.
-fn with_members(
-    object: &RawValue,
-    mend: impl Fn(&str, &RawValue) -> Option<Box<RawValue>>,
-) -> Option<Box<RawValue>> {
+fn with_members(object: &RawJson, mend: impl Fn(&str, &RawJson) -> Option<RawJson>) -> Option<RawJson> {
     if !object.get().contains("[]") {
         return None;
     }
-    let mut members = RawObject::parse(object.get()).ok()?;
-    let mended: Vec<(String, Box<RawValue>)> =
+    let mut members = object.to_object().ok()?;
+    let mended: Vec<(String, RawJson)> =
         members.iter().filter_map(|(name, value)| Some((name.to_owned(), mend(name, value)?))).collect();
     let is_changed = !mended.is_empty() || is_empty_list(object);
     mended.into_iter().for_each(|(name, value)| members.set(&name, value));
     is_changed.then(|| members.to_raw())
 }
 
-fn fit_list(value: &RawValue, shape: &Shape) -> Result<Option<Box<RawValue>>, String> {
-    let elements: Vec<Box<RawValue>> =
-        serde_json::from_str(value.get()).map_err(|error| error.to_string())?;
+fn fit_list(value: &RawJson, shape: &Shape) -> Result<Option<RawJson>, String> {
+    let elements: Vec<RawJson> = serde_json::from_str(value.get()).map_err(|error| error.to_string())?;
     let mut is_changed = false;
     let mut fitting = Vec::with_capacity(elements.len());
     for element in elements {
@@ -342,7 +337,7 @@ mod tests {
 
     /// The entry as clients get it, or the reason for dropping it.
     fn shown(kind: ListKind, entry: &str) -> Result<String, String> {
-        let entry = RawValue::from_string(entry.to_owned()).unwrap();
+        let entry = RawJson::parse(entry.to_owned()).unwrap();
         let checked = Item::check(kind, &entry);
         assert_eq!(Item::read(kind, &entry).is_some(), checked.is_ok());
         checked.map(|item| item.raw.get().to_owned())

@@ -1,8 +1,11 @@
 //! One JSON-RPC message: the envelope is read, the rest stays raw.
 
-use serde_json::value::RawValue;
+use bytes::{Buf as _, Bytes};
+use bytestring::ByteString;
 
-use super::{Id, Meta, Method, RawObject, RpcError, scan};
+use super::raw_json::{BorrowedObject, text_of};
+use super::scan::{DEPTH_MAX, MemberRanges, scan};
+use super::{Id, Meta, Method, RawJson, RawObject, RpcError};
 
 /// Members of a request's params that may be absent.
 const OPTIONAL: [&str; 7] =
@@ -10,6 +13,7 @@ const OPTIONAL: [&str; 7] =
 
 /// A message in either direction.
 #[derive(Debug)]
+#[expect(clippy::large_enum_variant, reason = "most messages are requests, and a box is an allocation")]
 pub enum Message {
     /// Expects an answer.
     Request(Request),
@@ -81,54 +85,89 @@ pub struct Response {
     /// The id that we gave; `None` for an error without one.
     pub id: Option<Id>,
     /// `result` or `error`, raw.
-    pub outcome: Result<Box<RawValue>, Box<RawValue>>,
+    pub outcome: Result<RawJson, RawJson>,
 }
 
-/// Reads one message.
+/// Reads one message in one pass. Its params or its result are ranges of `frame`.
 ///
 /// Checks UTF-8, depth, repeated keys in the envelope, `params` and `_meta`. A batch (an array) is refused:
 /// a transport takes those apart that a revision allows.
 ///
 /// # Errors
 /// The fault and, where it could still be read, the id to answer under.
-pub fn parse(bytes: &[u8]) -> Result<Message, (Option<Id>, RpcError)> {
-    let text = scan(bytes).map_err(|fault| (None, fault))?;
-    let trimmed = text.trim_start();
+pub fn parse(frame: impl Into<Bytes>) -> Result<Message, (Option<Id>, RpcError)> {
+    let text = utf8(frame.into()).map_err(|fault| (None, fault))?;
+    let trimmed = text.trim_ascii();
     if trimmed.starts_with('[') {
         return Err((None, RpcError::invalid_request("a batch is not accepted; send one message at a time")));
     }
-    let mut envelope = RawObject::parse(text).map_err(|error| (None, envelope_fault(trimmed, &error)))?;
-    let id = envelope.get("id").and_then(Id::from_raw);
-    read(&mut envelope, id.clone()).map_err(|fault| (id, fault))
+    let (mut outer, mut params, mut result) = (MemberRanges::new(), None, None);
+    let scanned = scan(&text, DEPTH_MAX, |scanner| {
+        scanner.members(&mut outer, |scanner, name| match name {
+            b"\"params\"" => scanner.members(params.get_or_insert_default(), |scanner, _| scanner.value()),
+            b"\"result\"" => scanner.members(result.get_or_insert_default(), |scanner, _| scanner.value()),
+            _ => scanner.value(),
+        })
+    });
+    scanned.map_err(|error| (None, RpcError::parse(error.to_string())))?;
+    if !trimmed.starts_with('{') {
+        return Err((None, RpcError::invalid_request("a message is a JSON object")));
+    }
+    let whole = RawJson::checked(text.slice_ref(trimmed));
+    let envelope = BorrowedObject::at(whole.get(), &outer)
+        .map_err(|error| (None, RpcError::invalid_request(error.to_string())))?;
+    let id = || envelope.get("id").and_then(Id::from_json);
+    let message = match envelope.present("method") {
+        _ if envelope.get("jsonrpc").and_then(text_of).as_deref() != Some("2.0") => {
+            Err(RpcError::invalid_request("\"jsonrpc\" must be \"2.0\""))
+        }
+        Some(method) => read_call(&whole, &envelope, method, params.as_ref(), id()),
+        None => read_response(&whole, &envelope, result.as_ref(), id()),
+    };
+    message.map_err(|fault| (id(), fault))
 }
 
-fn envelope_fault(text: &str, error: &serde_json::Error) -> RpcError {
-    if error.is_data() && text.starts_with('{') {
-        return RpcError::invalid_request(error.to_string());
-    }
-    if error.is_data() {
-        return RpcError::invalid_request("a message is a JSON object");
-    }
-    RpcError::parse(error.to_string())
+/// The messages of a batch, not read yet.
+///
+/// # Errors
+/// -32700 if `frame` is not a JSON array.
+pub fn split_batch(frame: Bytes) -> Result<Vec<Bytes>, RpcError> {
+    let text = utf8(frame)?;
+    let all: Vec<&serde_json::value::RawValue> =
+        serde_json::from_str(&text).map_err(|error| RpcError::parse(error.to_string()))?;
+    Ok(all.into_iter().map(|one| text.slice_ref(one.get()).into_bytes()).collect())
 }
 
-fn read(envelope: &mut RawObject, id: Option<Id>) -> Result<Message, RpcError> {
-    let is_version = |value: &RawValue| value.get() == "\"2.0\"";
-    if !envelope.get("jsonrpc").is_some_and(is_version) && envelope.text("jsonrpc").as_deref() != Some("2.0")
-    {
-        return Err(RpcError::invalid_request("\"jsonrpc\" must be \"2.0\""));
+/// The text without the byte order mark that some writers begin with (RFC 8259, section 8.1).
+fn utf8(mut frame: Bytes) -> Result<ByteString, RpcError> {
+    const MARK: &[u8] = "\u{feff}".as_bytes();
+    if frame.starts_with(MARK) {
+        frame.advance(MARK.len());
     }
-    let Some(method) = envelope.present("method") else { return read_response(envelope, id) };
-    let method: Method = serde_json::from_str(method.get())
-        .map_err(|_| RpcError::invalid_request("\"method\" must be a string"))?;
-    let mut params = match envelope.present("params") {
-        Some(value) => RawObject::parse(value.get())
-            .map_err(|error| RpcError::invalid_params(format!("params: {error}")).with_status(400))?,
-        None => RawObject::new(),
+    ByteString::try_from(frame)
+        .map_err(|error| RpcError::parse(format!("not UTF-8 at byte {}", error.valid_up_to())))
+}
+
+/// Reads a request or a notification. `ranges` are those of its params, unless that name has escapes.
+fn read_call(
+    whole: &RawJson,
+    envelope: &BorrowedObject<'_>,
+    method: &str,
+    ranges: Option<&MemberRanges>,
+    id: Option<Id>,
+) -> Result<Message, RpcError> {
+    let method = text_of(method).ok_or_else(|| RpcError::invalid_request("\"method\" must be a string"))?;
+    let method = Method::from(&*method);
+    let params = envelope.present("params").unwrap_or("{}");
+    let params =
+        ranges.map_or_else(|| BorrowedObject::of(params), |ranges| BorrowedObject::at(params, ranges));
+    let mut params = match &params {
+        Ok(params) => RawObject::within(whole, params),
+        Err(error) => return Err(RpcError::invalid_params(format!("params: {error}")).with_status(400)),
     };
     match (envelope.get("id"), id) {
         (None, _) => Ok(Message::Notification(Notification { method, params })),
-        (Some(id), None) if id.get() == "null" && method.is_notification() => {
+        (Some("null"), None) if method.is_notification() => {
             Ok(Message::Notification(Notification { method, params }))
         }
         (Some(_), None) => Err(RpcError::invalid_request("\"id\" must be a string or an integer")),
@@ -143,8 +182,11 @@ fn read(envelope: &mut RawObject, id: Option<Id>) -> Result<Message, RpcError> {
 /// Removes optional members that are null from the params of a request, because servers reject them, and
 /// writes empty objects as such. Unknown members stay, because null and `[]` may have a meaning there.
 fn mend_optional(params: &mut RawObject) {
+    if params.iter().all(|(_, value)| !matches!(value.get(), "null" | "[]")) {
+        return;
+    }
     for member in OPTIONAL {
-        match params.get(member).map(RawValue::get) {
+        match params.get(member).map(RawJson::get) {
             Some("null") => drop(params.remove(member)),
             Some("[]") => params.set(member, RawObject::new().to_raw()),
             _ => {}
@@ -153,24 +195,28 @@ fn mend_optional(params: &mut RawObject) {
 }
 
 /// The result, which is an object, where PHP has written empty objects as `[]`.
-fn with_objects(result: Box<RawValue>) -> Box<RawValue> {
+fn with_objects(result: RawJson) -> RawJson {
     const META: &str = "\"_meta\":[]";
     let text = result.get();
     if text == "[]" {
         return RawObject::new().to_raw();
     }
     // In a string, the quotes would have a backslash before them.
-    let mended = text.contains(META).then(|| RawValue::from_string(text.replace(META, "\"_meta\":{}")));
+    let mended = text.contains(META).then(|| RawJson::parse(text.replace(META, "\"_meta\":{}")));
     mended.and_then(Result::ok).unwrap_or(result)
 }
 
-fn read_response(envelope: &mut RawObject, id: Option<Id>) -> Result<Message, RpcError> {
+/// Reads a response. `ranges` are those of its result, unless that name has escapes.
+fn read_response(
+    whole: &RawJson,
+    envelope: &BorrowedObject<'_>,
+    ranges: Option<&MemberRanges>,
+    id: Option<Id>,
+) -> Result<Message, RpcError> {
     // A result may be null; a null error beside it counts as absent.
-    let error = envelope.remove("error").filter(|error| error.get() != "null");
-    let outcome = match (envelope.remove("result"), error) {
-        (Some(result), Some(error)) if result.get() == "null" => Err(error),
-        (Some(result), None) => Ok(with_objects(result)),
-        (None, Some(error)) => Err(error),
+    let outcome = match (envelope.get("result"), envelope.present("error")) {
+        (None | Some("null"), Some(error)) => Err(whole.part(error)),
+        (Some(result), None) => Ok(with_objects(whole.part(result).with_ranges(ranges))),
         _ => return Err(RpcError::invalid_request("neither a request, a notification nor a response")),
     };
     if outcome.is_ok() && id.is_none() {
@@ -184,14 +230,14 @@ mod tests {
     use super::*;
 
     fn fault(text: &str) -> (Option<Id>, i64) {
-        let (id, fault) = parse(text.as_bytes()).unwrap_err();
+        let (id, fault) = parse(text.to_owned()).unwrap_err();
         (id, fault.code)
     }
 
     #[test]
     fn a_request_keeps_unknown_members_of_params() {
         let text = r#"{"jsonrpc":"2.0","id":1,"method":"x","params":{"name":"n","new":{"a":1}}}"#;
-        let Message::Request(request) = parse(text.as_bytes()).unwrap() else { panic!("not a request") };
+        let Message::Request(request) = parse(text.to_owned()).unwrap() else { panic!("not a request") };
         assert_eq!(request.params.to_raw().get(), r#"{"name":"n","new":{"a":1}}"#);
     }
 
@@ -199,7 +245,7 @@ mod tests {
     fn null_is_taken_for_absent_where_a_member_is_optional() {
         let request = |params: &str| {
             let text = format!(r#"{{"jsonrpc":"2.0","id":1,"method":"tools/call","params":{params}}}"#);
-            let Ok(Message::Request(request)) = parse(text.as_bytes()) else { panic!("no request: {text}") };
+            let Ok(Message::Request(request)) = parse(text.to_owned()) else { panic!("no request: {text}") };
             request.params.to_raw().get().to_owned()
         };
         assert_eq!(request("null"), "{}");
@@ -211,7 +257,7 @@ mod tests {
         assert!(meta.progress_token.is_none() && meta.protocol_version.is_none());
         assert!(meta.log_level.is_none() && meta.client_capabilities.is_none());
         let note = br#"{"jsonrpc":"2.0","id":null,"method":"notifications/initialized","params":null}"#;
-        assert!(matches!(parse(note), Ok(Message::Notification(_))));
+        assert!(matches!(parse(&note[..]), Ok(Message::Notification(_))));
         for (response, is_result) in [
             (r#"{"jsonrpc":"2.0","id":1,"method":null,"result":{},"error":null}"#, true),
             (r#"{"jsonrpc":"2.0","id":1,"result":null,"error":{"code":1,"message":""}}"#, false),
@@ -225,7 +271,7 @@ mod tests {
     #[test]
     fn empty_objects_that_were_written_as_lists_are_objects() {
         let text = r#"{"jsonrpc":"2.0","id":7.0,"method":"tools/call","params":{"name":"n","arguments":[]}}"#;
-        let Ok(Message::Request(request)) = parse(text.as_bytes()) else { panic!("no request") };
+        let Ok(Message::Request(request)) = parse(text.to_owned()) else { panic!("no request") };
         assert_eq!(request.params.to_raw().get(), r#"{"name":"n","arguments":{}}"#);
         for (result, read) in [
             ("[]", "{}"),
@@ -233,7 +279,7 @@ mod tests {
             (r#"{"text":"\"_meta\":[]"}"#, r#"{"text":"\"_meta\":[]"}"#),
         ] {
             let text = format!(r#"{{"jsonrpc":"2.0","id":1,"result":{result}}}"#);
-            let Ok(Message::Response(response)) = parse(text.as_bytes()) else { panic!("no response") };
+            let Ok(Message::Response(response)) = parse(text.to_owned()) else { panic!("no response") };
             assert_eq!(response.outcome.unwrap().get(), read);
         }
     }
@@ -241,8 +287,13 @@ mod tests {
     #[test]
     fn a_byte_order_mark_before_a_message_is_skipped() {
         let text = "\u{feff}{\"jsonrpc\":\"2.0\",\"id\":1,\"method\":\"ping\"}";
-        assert!(matches!(parse(text.as_bytes()), Ok(Message::Request(_))));
+        assert!(matches!(parse(text.to_owned()), Ok(Message::Request(_))));
         assert_eq!(fault("\u{feff}\u{feff}{}").1, -32700);
+    }
+
+    #[test]
+    fn bytes_that_are_not_utf8_are_refused() {
+        assert_eq!(parse(&b"{\"a\":\"\xff\"}"[..]).unwrap_err().1.code, -32700);
     }
 
     #[test]

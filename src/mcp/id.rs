@@ -4,14 +4,16 @@
 
 use std::fmt;
 
-use serde_json::value::RawValue;
+use smol_str::{SmolStr, ToSmolStr as _};
+
+use super::RawJson;
 
 /// Longest id accepted, in bytes of its JSON text. Ids are echoed and kept while a request runs.
 pub const ID_BYTES_MAX: usize = 1024;
 
 /// A JSON-RPC id: the raw JSON text of a string or an integer.
 #[derive(Clone, PartialEq, Eq, Hash, PartialOrd, Ord)]
-pub struct Id(Box<str>);
+pub struct Id(SmolStr);
 
 impl Id {
     /// Takes the id from its raw JSON text.
@@ -19,8 +21,12 @@ impl Id {
     /// # Errors
     /// `None` if it is neither a string nor an integer, or longer than [`ID_BYTES_MAX`].
     #[must_use]
-    pub fn from_raw(raw: &RawValue) -> Option<Id> {
-        let text = raw.get();
+    pub fn from_raw(raw: &RawJson) -> Option<Id> {
+        Id::from_json(raw.get())
+    }
+
+    /// Does what [`Id::from_raw`] does, for text that is known to be JSON.
+    pub(super) fn from_json(text: &str) -> Option<Id> {
         if text.len() > ID_BYTES_MAX {
             return None;
         }
@@ -38,13 +44,13 @@ impl Id {
     /// An id that we mint ourselves, from an integer.
     #[must_use]
     pub fn from_number(number: u64) -> Id {
-        Id(number.to_string().into_boxed_str())
+        Id(number.to_smolstr())
     }
 
     /// An id that we mint ourselves, from text.
     #[must_use]
     pub fn from_text(text: &str) -> Id {
-        Id(serde_json::Value::from(text).to_string().into_boxed_str())
+        Id(serde_json::Value::from(text).to_smolstr())
     }
 
     /// The JSON text of the id: quoted if it is a string.
@@ -71,7 +77,7 @@ mod tests {
     use super::*;
 
     fn id(json: &str) -> Option<Id> {
-        Id::from_raw(&RawValue::from_string(json.to_owned()).unwrap())
+        Id::from_raw(&RawJson::parse(json.to_owned()).unwrap())
     }
 
     #[test]

@@ -1,9 +1,10 @@
 //! `params._meta`, as far as the node reads it.
 
 use serde::Deserialize;
-use serde_json::value::RawValue;
+use smol_str::SmolStr;
 
-use super::{RawObject, RpcError};
+use super::raw_json::text_of;
+use super::{RawJson, RawObject, RpcError};
 use crate::telemetry::OpenSpan;
 
 /// Severity of a log message, with the protocol's names (RFC 5424).
@@ -26,15 +27,15 @@ pub enum LogLevel {
 #[derive(Clone, Debug, Default)]
 pub struct Meta {
     /// `io.modelcontextprotocol/protocolVersion`: present means that the request claims an era.
-    pub protocol_version: Option<String>,
+    pub protocol_version: Option<SmolStr>,
     /// `io.modelcontextprotocol/clientCapabilities`, raw (modern).
-    pub client_capabilities: Option<Box<RawValue>>,
+    pub client_capabilities: Option<RawJson>,
     /// `io.modelcontextprotocol/clientInfo`, raw (modern).
-    pub client_info: Option<Box<RawValue>>,
+    pub client_info: Option<RawJson>,
     /// `io.modelcontextprotocol/logLevel` (modern): no logs are sent without it.
     pub log_level: Option<LogLevel>,
     /// `progressToken`, raw: a string or a number.
-    pub progress_token: Option<Box<RawValue>>,
+    pub progress_token: Option<RawJson>,
     /// `traceparent` (W3C Trace Context).
     pub traceparent: Option<String>,
     /// The node's own span of the request, if it is traced.
@@ -54,21 +55,25 @@ impl Meta {
         let bad = |what: &str, error: serde_json::Error| {
             RpcError::invalid_params(format!("params._meta{what}: {error}")).with_status(400)
         };
-        let members = RawObject::parse(value.get()).map_err(|error| bad("", error))?;
-        let own = |name: &str| {
-            let mut named = members.iter().filter(|(key, _)| key.strip_prefix(META_PREFIX) == Some(name));
-            named.next().map(|(_, value)| value).filter(|value| value.get() != "null")
-        };
-        let version = own("protocolVersion").map(|value| serde_json::from_str(value.get()));
-        let log_level = own("logLevel").map(|value| serde_json::from_str(value.get()));
-        Ok(Meta {
-            protocol_version: version.transpose().map_err(|error| bad(".protocolVersion", error))?,
-            client_capabilities: own("clientCapabilities").map(ToOwned::to_owned),
-            client_info: own("clientInfo").map(ToOwned::to_owned),
-            log_level: log_level.transpose().map_err(|error| bad(".logLevel", error))?,
-            progress_token: members.present("progressToken").map(ToOwned::to_owned),
-            traceparent: members.text("traceparent"),
-            span: None,
-        })
+        let mut meta = Meta::default();
+        let members = value.members().map_err(|error| bad("", error))?;
+        for (name, json) in members.0.iter().filter(|(_, json)| *json != "null") {
+            match (name.strip_prefix(META_PREFIX), &**name) {
+                (Some("protocolVersion"), _) => {
+                    let version = text_of(json).map_or_else(|| serde_json::from_str(json), Ok);
+                    meta.protocol_version =
+                        Some(version.map_err(|error| bad(".protocolVersion", error))?.into());
+                }
+                (Some("clientCapabilities"), _) => meta.client_capabilities = Some(value.part(json)),
+                (Some("clientInfo"), _) => meta.client_info = Some(value.part(json)),
+                (Some("logLevel"), _) => {
+                    meta.log_level = serde_json::from_str(json).map_err(|error| bad(".logLevel", error))?;
+                }
+                (_, "progressToken") => meta.progress_token = Some(value.part(json)),
+                (_, "traceparent") => meta.traceparent = text_of(json).map(Into::into),
+                _ => {}
+            }
+        }
+        Ok(meta)
     }
 }

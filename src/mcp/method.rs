@@ -7,9 +7,6 @@
 use std::fmt;
 use std::ops::Deref;
 
-use serde::Deserializer;
-
-use super::raw_object::read_name;
 use super::{Era, ListKind};
 
 /// Time for which a modern client may cache a list, in milliseconds; listeners are notified of changes at
@@ -287,12 +284,6 @@ impl fmt::Display for Method {
     }
 }
 
-impl<'de> serde::Deserialize<'de> for Method {
-    fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Method, D::Error> {
-        read_name(deserializer, |name| Method::from(name))
-    }
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -300,7 +291,7 @@ mod tests {
     #[test]
     fn each_name_is_read_as_itself_and_no_other_name_is_known() {
         for name in METHOD_NAMES {
-            let method: Method = serde_json::from_str(&format!("{name:?}")).unwrap();
+            let method = Method::from(*name);
             assert_eq!(method.as_str(), *name);
             assert!(!matches!(method, Method::Other(_)), "{name}");
         }

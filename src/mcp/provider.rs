@@ -4,13 +4,12 @@ use std::future::Future;
 use std::pin::Pin;
 use std::sync::Arc;
 
-use serde_json::value::RawValue;
 use tokio::sync::{broadcast, watch};
 
-use super::{Caller, Catalog, Era, Method, Notification, RawObject, Request, Responder, RpcError};
+use super::{Caller, Catalog, Era, Method, Notification, RawJson, RawObject, Request, Responder, RpcError};
 
 /// `result` of one served request, raw, or the error.
-pub type CallResult = Result<Box<RawValue>, RpcError>;
+pub type CallResult = Result<RawJson, RpcError>;
 /// The future of one served request: its `result`, raw, or the fault.
 pub type Served<'a> = Pin<Box<dyn Future<Output = CallResult> + Send + 'a>>;
 
@@ -41,7 +40,7 @@ pub enum Event {
         /// The notification's method.
         method: Method,
         /// The notification's params.
-        params: Arc<RawValue>,
+        params: RawJson,
     },
     /// An upstream serves for the first time. It may have taken the place of one with subscriptions.
     UpstreamStarted,

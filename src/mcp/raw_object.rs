@@ -4,63 +4,25 @@
 //! wrote. A repeated key is an error, as two readers could disagree about which one counts.
 
 use std::borrow::Cow;
-use std::fmt;
 
-use serde::de::{DeserializeOwned, Error as _, IgnoredAny, MapAccess, SeqAccess, Unexpected, Visitor};
-use serde::ser::SerializeMap;
+use serde::de::{DeserializeOwned, Error as _};
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
-use serde_json::value::RawValue;
+use smol_str::SmolStr;
 
-use super::RpcError;
-
-/// Most members read at one level; more is refused as malformed.
-pub const MEMBERS_MAX: usize = 1024;
-
-/// Members for which there is room at first.
-const USUAL_MEMBERS: usize = 6;
+use super::raw_json::BorrowedObject;
+use super::{RawJson, RpcError, raw};
 
 /// One JSON object, a level deep: `(key, raw value)` in the sender's order, keys unique.
 #[derive(Clone, Debug, Default)]
-pub struct RawObject(Vec<(Key, Box<RawValue>)>);
+pub struct RawObject(Vec<(SmolStr, RawJson)>);
 
-/// A member's name. The usual ones are not copied.
-type Key = Cow<'static, str>;
-
-/// Names of members in most calls.
-const USUAL: [&str; 20] = [
-    "jsonrpc",
-    "id",
-    "method",
-    "params",
-    "result",
-    "name",
-    "arguments",
-    "_meta",
-    "content",
-    "resultType",
-    "structuredContent",
-    "isError",
-    "type",
-    "text",
-    "uri",
-    "progressToken",
-    "io.modelcontextprotocol/protocolVersion",
-    "io.modelcontextprotocol/clientCapabilities",
-    "io.modelcontextprotocol/clientInfo",
-    "io.modelcontextprotocol/serverInfo",
-];
-
-fn key_of(name: &str) -> Key {
-    let usual = USUAL.iter().find(|usual| **usual == name);
-    usual.map_or_else(|| Cow::Owned(name.to_owned()), |usual| Cow::Borrowed(*usual))
-}
-
-/// Serialises a value that cannot fail to serialise (our own types) into raw JSON.
-#[must_use]
-pub fn raw<T: Serialize + ?Sized>(value: &T) -> Box<RawValue> {
-    match serde_json::value::to_raw_value(value) {
-        Ok(raw) => raw,
-        Err(error) => unreachable!("our own type did not serialise: {error}"),
+impl RawJson {
+    /// Its members, which share its bytes.
+    ///
+    /// # Errors
+    /// It is not an object, repeats a key or has more than [`MEMBERS_MAX`](super::MEMBERS_MAX) members.
+    pub fn to_object(&self) -> Result<RawObject, serde_json::Error> {
+        Ok(RawObject::within(self, &self.members()?))
     }
 }
 
@@ -74,27 +36,38 @@ impl RawObject {
     /// One member: `{key: value}`.
     #[must_use]
     pub fn one<T: Serialize + ?Sized>(key: &str, value: &T) -> RawObject {
-        RawObject(vec![(key_of(key), raw(value))])
+        RawObject(vec![(key.into(), raw(value))])
     }
 
     /// Reads one object.
     ///
     /// # Errors
-    /// serde_json's own error if it is not an object, repeats a key or has more than [`MEMBERS_MAX`] members.
+    /// It is not JSON; the errors of [`RawJson::to_object`].
     pub fn parse(json: &str) -> Result<RawObject, serde_json::Error> {
-        serde_json::from_str(json)
+        RawJson::parse(json)?.to_object()
+    }
+
+    /// The object with these `members`, whose values are slices of `whole`.
+    pub(super) fn within(whole: &RawJson, members: &BorrowedObject<'_>) -> RawObject {
+        RawObject(members.0.iter().map(|(key, value)| (SmolStr::new(key), whole.part(value))).collect())
+    }
+
+    /// A copy that does not keep the message in memory.
+    #[must_use]
+    pub fn detached(&self) -> RawObject {
+        RawObject(self.0.iter().map(|(key, value)| (key.clone(), value.detached())).collect())
     }
 
     /// The raw value of `key`.
     #[must_use]
-    pub fn get(&self, key: &str) -> Option<&RawValue> {
-        self.0.iter().find(|(k, _)| &**k == key).map(|(_, v)| &**v)
+    pub fn get(&self, key: &str) -> Option<&RawJson> {
+        self.0.iter().find(|(k, _)| &**k == key).map(|(_, v)| v)
     }
 
     /// The raw value of `key`; `None` if it is absent or `null`, which many serialisers write for absent
     /// values.
     #[must_use]
-    pub fn present(&self, key: &str) -> Option<&RawValue> {
+    pub fn present(&self, key: &str) -> Option<&RawJson> {
         self.get(key).filter(|value| value.get() != "null")
     }
 
@@ -111,28 +84,34 @@ impl RawObject {
 
     /// The value of `key` if it is a string.
     #[must_use]
-    pub fn text(&self, key: &str) -> Option<String> {
-        self.get(key).and_then(|value| serde_json::from_str(value.get()).ok())
+    pub fn text(&self, key: &str) -> Option<Cow<'_, str>> {
+        self.get(key)?.text()
+    }
+
+    /// The value of `key` if it is an object.
+    #[must_use]
+    pub fn object(&self, key: &str) -> Option<RawObject> {
+        self.get(key)?.to_object().ok()
     }
 
     /// The string that `key` must be.
     ///
     /// # Errors
     /// -32602 that names the key.
-    pub fn required(&self, key: &str) -> Result<String, RpcError> {
+    pub fn required(&self, key: &str) -> Result<Cow<'_, str>, RpcError> {
         self.text(key).ok_or_else(|| RpcError::invalid_params(format!("{key} is missing or not a string")))
     }
 
     /// Sets `key`: in place if it exists, otherwise at the end.
-    pub fn set(&mut self, key: &str, value: Box<RawValue>) {
+    pub fn set(&mut self, key: &str, value: RawJson) {
         match self.0.iter_mut().find(|(k, _)| &**k == key) {
             Some((_, old)) => *old = value,
-            None => self.0.push((key_of(key), value)),
+            None => self.0.push((key.into(), value)),
         }
     }
 
     /// Takes `key` out.
-    pub fn remove(&mut self, key: &str) -> Option<Box<RawValue>> {
+    pub fn remove(&mut self, key: &str) -> Option<RawJson> {
         let at = self.0.iter().position(|(k, _)| &**k == key)?;
         Some(self.0.remove(at).1)
     }
@@ -144,85 +123,57 @@ impl RawObject {
     }
 
     /// The members in order.
-    pub fn iter(&self) -> impl Iterator<Item = (&str, &RawValue)> {
-        self.0.iter().map(|(k, v)| (&**k, &**v))
+    pub fn iter(&self) -> impl Iterator<Item = (&str, &RawJson)> {
+        self.0.iter().map(|(k, v)| (&**k, v))
     }
 
     /// The object as raw JSON.
     #[must_use]
-    pub fn to_raw(&self) -> Box<RawValue> {
-        raw(self)
+    pub fn to_raw(&self) -> RawJson {
+        RawJson::checked(self.between(&[], ""))
     }
+
+    /// Its JSON text, after the parts of `before` and followed by `after`.
+    pub(super) fn between(&self, before: &[&str], after: &str) -> String {
+        // With the exact capacity, the text becomes `Bytes` without another allocation.
+        let members: usize = self.iter().map(|(key, value)| key.len() + value.get().len() + 4).sum();
+        let around = before.iter().map(|part| part.len()).sum::<usize>() + after.len();
+        let mut text = String::with_capacity(around + members.max(1) + 1);
+        text.extend(before.iter().copied());
+        text.push('{');
+        for (place, (key, value)) in self.iter().enumerate() {
+            if place > 0 {
+                text.push(',');
+            }
+            text.push('"');
+            text += &escaped(key);
+            text += "\":";
+            text += value.get();
+        }
+        text.push('}');
+        text + after
+    }
+}
+
+/// `text` as it stands between the quotes of a JSON string.
+pub(super) fn escaped(text: &str) -> Cow<'_, str> {
+    if !text.bytes().any(|byte| matches!(byte, ..b' ' | b'"' | b'\\')) {
+        return text.into();
+    }
+    let quoted = raw(text);
+    quoted.get()[1..quoted.get().len() - 1].to_owned().into()
 }
 
 impl Serialize for RawObject {
     fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
-        let mut map = serializer.serialize_map(Some(self.0.len()))?;
-        for (key, value) in &self.0 {
-            map.serialize_entry(key, value)?;
-        }
-        map.end()
+        serializer.collect_map(self.iter())
     }
 }
 
 impl<'de> Deserialize<'de> for RawObject {
     fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<RawObject, D::Error> {
-        struct Reader;
-        impl<'de> Visitor<'de> for Reader {
-            type Value = RawObject;
-            fn expecting(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-                f.write_str("an object")
-            }
-            /// PHP writes an empty object as `[]`.
-            fn visit_seq<A: SeqAccess<'de>>(self, mut elements: A) -> Result<RawObject, A::Error> {
-                match elements.next_element::<IgnoredAny>()? {
-                    None => Ok(RawObject::new()),
-                    Some(_) => Err(A::Error::invalid_type(Unexpected::Seq, &self)),
-                }
-            }
-            fn visit_map<A: MapAccess<'de>>(self, mut map: A) -> Result<RawObject, A::Error> {
-                let mut members = RawObject(Vec::with_capacity(USUAL_MEMBERS));
-                while let Some((Name(key), value)) = map.next_entry::<Name, Box<RawValue>>()? {
-                    if members.get(&key).is_some() {
-                        return Err(A::Error::custom(format_args!("duplicate key {key:?}")));
-                    }
-                    if members.0.len() == MEMBERS_MAX {
-                        return Err(A::Error::custom(format_args!("more than {MEMBERS_MAX} members")));
-                    }
-                    members.0.push((key, value));
-                }
-                Ok(members)
-            }
-        }
-        deserializer.deserialize_any(Reader)
+        RawJson::deserialize(deserializer)?.to_object().map_err(D::Error::custom)
     }
-}
-
-/// A member's name while it is read.
-struct Name(Key);
-
-impl<'de> Deserialize<'de> for Name {
-    fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Name, D::Error> {
-        read_name(deserializer, |name| Name(key_of(name)))
-    }
-}
-
-/// Reads a string as what `of` makes of it, without a copy.
-pub(super) fn read_name<'de, D: Deserializer<'de>, T>(
-    deserializer: D,
-    of: fn(&str) -> T,
-) -> Result<T, D::Error> {
-    struct Reader<T>(fn(&str) -> T);
-    impl<T> Visitor<'_> for Reader<T> {
-        type Value = T;
-        fn expecting(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-            f.write_str("a name")
-        }
-        fn visit_str<E>(self, name: &str) -> Result<T, E> {
-            Ok((self.0)(name))
-        }
-    }
-    deserializer.deserialize_str(Reader(of))
 }
 
 #[cfg(test)]

@@ -9,11 +9,10 @@ use std::sync::atomic::{AtomicU64, Ordering};
 
 use bytes::Bytes;
 use parking_lot::Mutex;
-use serde_json::value::RawValue;
 use tokio::sync::{mpsc, oneshot, watch};
 use tokio_util::sync::CancellationToken;
 
-use super::{Id, Method, Response, encode_notification, encode_request};
+use super::{Id, Method, RawJson, Response, encode_notification, encode_request};
 
 /// Messages that may wait in one responder before the sender has to.
 pub const RESPONDER_MESSAGES_MAX: usize = 64;
@@ -54,7 +53,7 @@ pub enum ServerRequestError {
     Disconnected,
     /// It answered with a JSON-RPC error, raw.
     #[error("the client answered with an error: {0}")]
-    Refused(Box<RawValue>),
+    Refused(RawJson),
 }
 
 /// The way back for one request.
@@ -164,7 +163,7 @@ impl Responder {
     ///
     /// # Errors
     /// [`Disconnected`] when the client no longer reads.
-    pub async fn notify(&self, method: &str, params: &RawValue) -> Result<(), Disconnected> {
+    pub async fn notify(&self, method: &str, params: &RawJson) -> Result<(), Disconnected> {
         if *method == *Method::Progress {
             self.asking.send_if_modified(|asking| {
                 asking.progress += 1;
@@ -201,11 +200,7 @@ impl Responder {
     ///
     /// # Errors
     /// See [`ServerRequestError`].
-    pub async fn ask(
-        &self,
-        method: &str,
-        params: Option<&RawValue>,
-    ) -> Result<Box<RawValue>, ServerRequestError> {
+    pub async fn ask(&self, method: &str, params: Option<&RawJson>) -> Result<RawJson, ServerRequestError> {
         let question = self.put(method, params).await?;
         tokio::select! {
             answer = question.answer() => answer,
@@ -217,7 +212,7 @@ impl Responder {
     ///
     /// # Errors
     /// As [`Responder::ask`].
-    pub async fn put(&self, method: &str, params: Option<&RawValue>) -> Result<Question, ServerRequestError> {
+    pub async fn put(&self, method: &str, params: Option<&RawJson>) -> Result<Question, ServerRequestError> {
         let asks = self.asks.clone().ok_or(ServerRequestError::Unsupported)?;
         let question = Question::open(asks, Some(self.asking.clone()))?;
         let sent = self.send(question.encoded(method, params)).await;
@@ -254,7 +249,7 @@ impl Question {
 
     /// The message for the client.
     #[must_use]
-    pub fn encoded(&self, method: &str, params: Option<&RawValue>) -> Bytes {
+    pub fn encoded(&self, method: &str, params: Option<&RawJson>) -> Bytes {
         encode_request(&self.id, method, params)
     }
 
@@ -262,7 +257,7 @@ impl Question {
     ///
     /// # Errors
     /// See [`ServerRequestError`].
-    pub async fn answer(mut self) -> Result<Box<RawValue>, ServerRequestError> {
+    pub async fn answer(mut self) -> Result<RawJson, ServerRequestError> {
         let answer = self.answer.take().ok_or(ServerRequestError::Disconnected)?;
         let mut asking = self.asking.as_ref().map(|asking| asking.subscribe());
         let unheard = async {
@@ -289,7 +284,7 @@ impl Drop for Question {
     }
 }
 
-type ClientResult = Result<Box<RawValue>, Box<RawValue>>;
+type ClientResult = Result<RawJson, RawJson>;
 
 /// Open questions to one legacy client, by the id that we gave them.
 #[derive(Debug)]

@@ -4,9 +4,8 @@
 //! error; both end as a fault only at the edge.
 
 use serde::{Deserialize, Serialize};
-use serde_json::value::RawValue;
 
-use super::{Era, raw};
+use super::{Era, RawJson, raw};
 
 /// The codes used here, by name.
 pub mod code {
@@ -61,7 +60,7 @@ pub struct RpcError {
     /// One line for a person.
     pub message: String,
     /// `error.data`, raw.
-    pub data: Option<Box<RawValue>>,
+    pub data: Option<RawJson>,
     /// Status of an HTTP answer that holds only this fault.
     pub status: u16,
 }

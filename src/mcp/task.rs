@@ -1,7 +1,6 @@
 //! How results refer to tasks, in both eras.
 
-use serde_json::value::RawValue;
-
+use super::RawJson;
 use super::raw_object::RawObject;
 
 /// Member of `_meta` that ties a message to a task (2025-11-25).
@@ -9,7 +8,7 @@ pub const RELATED_TASK: &str = "io.modelcontextprotocol/related-task";
 
 /// Whether `text` can hold a task id at all; most results cannot, and need not be read.
 #[must_use]
-pub fn may_name_task(text: &RawValue) -> bool {
+pub fn may_name_task(text: &RawJson) -> bool {
     text.get().contains("taskId")
 }
 

@@ -8,9 +8,8 @@ use erlmcp_raft::{ClusterSecret, Identity, PeerRoutes, ReplicaOptions, Timing};
 
 use crate::cli::{Launch, OpenFiles};
 use crate::config::{Config, FilesPlan, Lease, ServiceConfig};
-use crate::mcp::raw;
+use crate::mcp::{RawJson, raw};
 use crate::memory::Memory;
-use serde_json::value::RawValue;
 
 /// Messages that arrive hold no more than this part of the memory.
 const BODIES_PART: u64 = 16;
@@ -123,7 +122,7 @@ pub(super) fn limits(config: &Config) -> Limits {
 }
 
 /// `serverInfo` of this node, raw.
-pub(super) fn server_info() -> Box<RawValue> {
+pub(super) fn server_info() -> RawJson {
     raw(&serde_json::json!({ "name": "erlmcp", "title": "erlmcp", "version": env!("CARGO_PKG_VERSION") }))
 }
 

@@ -7,7 +7,6 @@
 use std::sync::Arc;
 
 use serde_json::json;
-use serde_json::value::RawValue;
 
 use super::created::{Created, HELD_MAX, OWNED_MAX};
 use super::dispatch::RoutedRequest;
@@ -16,7 +15,7 @@ use super::shown::{show_links, with_links};
 use super::task_ids::Says;
 use super::task_key::{Purpose, TaskKey};
 use crate::mcp::{
-    CallResult, Caller, Era, Method, Provider, RawObject, RpcError, TASKS_EXTENSION, TaskName, code,
+    CallResult, Caller, Era, Method, Provider, RawJson, RawObject, RpcError, TASKS_EXTENSION, TaskName, code,
     created_task, may_name_task, raw,
 };
 
@@ -48,23 +47,19 @@ impl Tasks {
 
     /// A result of the provider in `place`, with sealed task ids for this caller. A task that it creates
     /// belongs to the caller.
-    pub(super) fn shown(
-        &self,
-        asked: &RoutedRequest<'_>,
-        place: usize,
-        result: Box<RawValue>,
-    ) -> Box<RawValue> {
+    pub(super) fn shown(&self, asked: &RoutedRequest<'_>, place: usize, result: RawJson) -> RawJson {
         if place < self.natives || !may_name_task(&result) {
             return result;
         }
-        let Ok(mut members) = RawObject::parse(result.get()) else { return result };
+        let Ok(mut members) = result.to_object() else { return result };
         let (owner, upstream) = (Owner::of(asked.caller), self.providers[place].name());
         let says = Says::in_result_of(&asked.request.method);
         let has_ended = asked.caller.session.as_ref().is_some_and(|session| session.ended().is_cancelled());
         if says == Says::MayCreate
             && owner.is_somebody()
             && !has_ended
-            && let Some(own) = created_task(&members).and_then(|task| task.text("taskId"))
+            && let Some(task) = created_task(&members)
+            && let Some(own) = task.text("taskId")
         {
             self.memory.created.note(&owner, upstream, &own);
         }
@@ -142,8 +137,8 @@ impl Tasks {
     }
 
     /// The params of a notification about `task`, with the names that this caller knows.
-    pub(super) fn params_for(&self, caller: &Caller, task: &TaskName, params: &RawValue) -> RawObject {
-        let mut members = RawObject::parse(params.get()).unwrap_or_default();
+    pub(super) fn params_for(&self, caller: &Caller, task: &TaskName, params: &RawJson) -> RawObject {
+        let mut members = params.to_object().unwrap_or_default();
         if let Some(upstream) = &task.upstream {
             let owner = Owner::of(caller);
             let show = |own: &str| self.memory.key.seal(Purpose::Task, &owner, upstream, own);

@@ -6,7 +6,6 @@ use std::time::Duration;
 use erlmcp_metrics::{Figure, Register, TOOL_ERROR};
 use futures_util::StreamExt;
 use futures_util::future::join_all;
-use serde_json::value::RawValue;
 use tokio::sync::broadcast;
 use tokio_util::sync::CancellationToken;
 
@@ -19,8 +18,8 @@ use super::router::Shared;
 use super::shown::{ProviderNames, shown_uri, with_links};
 use crate::clock::Clock;
 use crate::mcp::{
-    CallResult, Caller, Catalog, Era, Event, ListKind, Method, Notification, Provider, RawObject, Request,
-    Responder, Routing, RpcError, Served, TaskName, add_cache_meta, code, is_tool_error, raw,
+    CallResult, Caller, Catalog, Era, Event, ListKind, Method, Notification, Provider, RawJson, RawObject,
+    Request, Responder, Routing, RpcError, Served, TaskName, add_cache_meta, code, is_tool_error, raw,
 };
 
 /// Upstreams that are asked at the same time for a resource that none of them lists.
@@ -116,7 +115,7 @@ impl Routes {
         self.tasks.name(caller, id, natives_offer)
     }
 
-    pub(super) fn task_params(&self, caller: &Caller, task: &TaskName, params: &RawValue) -> RawObject {
+    pub(super) fn task_params(&self, caller: &Caller, task: &TaskName, params: &RawJson) -> RawObject {
         self.tasks.params_for(caller, task, params)
     }
 
@@ -129,8 +128,8 @@ impl Routes {
         era: Era,
         kind: ListKind,
         params: &RawObject,
-        stamp: impl FnOnce(Box<RawValue>) -> Box<RawValue>,
-    ) -> Result<Arc<RawValue>, RpcError> {
+        stamp: impl FnOnce(RawJson) -> RawJson,
+    ) -> Result<RawJson, RpcError> {
         let cursor = params.read::<String>("cursor");
         let cursor = cursor.map_err(|error| RpcError::invalid_params(format!("cursor: {error}")))?;
         self.merged(era).page(kind, cursor.as_deref(), stamp)
@@ -211,7 +210,7 @@ impl Routes {
         let result = result.await;
         let durations = tool.durations.get_or_init(|| self.figures.histogram(Figure::ToolDuration, name));
         durations.record(clock.monotonic_us().saturating_sub(started_us));
-        let is_error = result.as_ref().is_ok_and(|result| is_tool_error(result));
+        let is_error = result.as_ref().is_ok_and(is_tool_error);
         if is_error {
             self.figures.add_to(Figure::RequestsFailed, TOOL_ERROR, 1);
         }
@@ -288,7 +287,7 @@ impl Routes {
     }
 
     async fn by_reference(&self, asked: &RoutedRequest<'_>) -> CallResult {
-        let reference = asked.request.params.read::<RawObject>("ref").ok().flatten();
+        let reference = asked.request.params.object("ref");
         let reference =
             reference.ok_or_else(|| RpcError::invalid_params("params.ref is missing or not an object"))?;
         let (kind, member) = match reference.text("type").as_deref() {
@@ -354,8 +353,8 @@ impl Routes {
 
 /// A read resource names itself in its contents: there too it gets the name that the client used, in place of
 /// its usual one.
-fn shown_contents(result: &RawValue, usual: &str, shown: &str) -> Box<RawValue> {
-    let Ok(mut members) = RawObject::parse(result.get()) else { return result.to_owned() };
+fn shown_contents(result: &RawJson, usual: &str, shown: &str) -> RawJson {
+    let Ok(mut members) = result.to_object() else { return result.to_owned() };
     let Ok(Some(mut contents)) = members.read::<Vec<RawObject>>("contents") else { return result.to_owned() };
     for content in &mut contents {
         if content.text("uri").as_deref() == Some(usual) {
@@ -435,7 +434,7 @@ mod tests {
                     if !self.knows.contains(&&*uri) {
                         return Err(RpcError::resource_not_found(caller.era(), &uri));
                     }
-                    let contents = [BTreeMap::from([("uri", uri.as_str()), ("from", self.name)])];
+                    let contents = [BTreeMap::from([("uri", &*uri), ("from", self.name)])];
                     return Ok(raw(&BTreeMap::from([("contents", contents)])));
                 }
                 let mut seen = request.params.clone();
@@ -488,7 +487,7 @@ mod tests {
 
     async fn ask(router: &Router, method: &str, params: &str) -> Result<String, i64> {
         let text = format!(r#"{{"jsonrpc":"2.0","id":1,"method":"{method}","params":{params}}}"#);
-        let Ok(Message::Request(request)) = parse(text.as_bytes()) else { panic!("no request: {text}") };
+        let Ok(Message::Request(request)) = parse(text.to_owned()) else { panic!("no request: {text}") };
         let (responder, _frames) = Responder::new(None, CancellationToken::new());
         let answer = router.serve(&request, &caller(), &responder).await;
         answer.map(|result| result.get().to_owned()).map_err(|fault| fault.code)
@@ -562,7 +561,7 @@ mod tests {
         let tools = schemas.iter().enumerate().map(|(name, schema)| {
             let tool =
                 format!(r#"{{"name":"{name}","inputSchema":{{"type":"object"}},"outputSchema":{schema}}}"#);
-            Item::read(ListKind::Tools, &RawValue::from_string(tool).unwrap()).unwrap()
+            Item::read(ListKind::Tools, &RawJson::parse(tool).unwrap()).unwrap()
         });
         let provider = mirror("a", &[], &[], &[]);
         let tools = List { version: 1, items: tools.collect() };
@@ -571,7 +570,7 @@ mod tests {
         let shown = |era| {
             let items = router.catalog(era).borrow().tools.items.clone();
             let schema = |item: &Item| {
-                let tool = RawObject::parse(item.raw.get()).unwrap();
+                let tool = item.raw.to_object().unwrap();
                 tool.get("outputSchema").map(|schema| schema.get().to_owned())
             };
             items.iter().map(schema).collect::<Vec<_>>()

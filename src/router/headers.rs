@@ -1,9 +1,10 @@
 //! Tool parameters that a modern client repeats in `Mcp-Param-*` headers: those annotated `x-mcp-header` in
 //! the input schema.
 
+use crate::mcp::RawJson;
+
 use serde::Deserialize;
 use serde_json::Value;
-use serde_json::value::RawValue;
 
 /// One annotated parameter of a tool.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -15,7 +16,7 @@ pub struct HeaderParam {
 }
 
 /// The annotated parameters of a tool, from its raw definition.
-pub(super) fn header_params(tool: &RawValue) -> Vec<HeaderParam> {
+pub(super) fn header_params(tool: &RawJson) -> Vec<HeaderParam> {
     #[derive(Deserialize)]
     struct Tool {
         #[serde(rename = "inputSchema")]
@@ -53,7 +54,7 @@ mod tests {
             "region":{"type":"string","x-mcp-header":"Region"},
             "deep":{"type":"object","properties":{"key":{"type":"string","x-mcp-header":"Key"}}},
             "plain":{"type":"string"}}}}"#;
-        let found = header_params(&RawValue::from_string(tool.to_owned()).unwrap());
+        let found = header_params(&RawJson::parse(tool.to_owned()).unwrap());
         let found: Vec<_> = found.iter().map(|p| (p.path.join("."), p.header.as_str())).collect();
         assert_eq!(found, [("deep.key".to_owned(), "Key"), ("region".to_owned(), "Region")]);
     }

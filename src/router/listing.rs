@@ -1,10 +1,8 @@
 //! Pages of a merged list, each encoded once for each version of the list.
 
-use std::sync::{Arc, OnceLock};
+use std::sync::OnceLock;
 
-use serde_json::value::RawValue;
-
-use crate::mcp::{List, ListKind, RawObject, RpcError, raw};
+use crate::mcp::{List, ListKind, RawJson, RawObject, RpcError, raw};
 
 /// Entries on one page. Most servers fit on one; it bounds the size of an answer.
 pub(super) const PAGE_ITEMS_MAX: usize = 1000;
@@ -12,7 +10,7 @@ pub(super) const PAGE_ITEMS_MAX: usize = 1000;
 /// The results of one list, encoded at the first request.
 #[derive(Default)]
 pub(super) struct Pages {
-    encoded: Vec<OnceLock<Arc<RawValue>>>,
+    encoded: Vec<OnceLock<RawJson>>,
 }
 
 impl Pages {
@@ -31,8 +29,8 @@ impl Pages {
         kind: ListKind,
         list: &List,
         cursor: Option<&str>,
-        stamp: impl FnOnce(Box<RawValue>) -> Box<RawValue>,
-    ) -> Result<Arc<RawValue>, RpcError> {
+        stamp: impl FnOnce(RawJson) -> RawJson,
+    ) -> Result<RawJson, RpcError> {
         let place = match cursor {
             None => Some(0),
             Some(cursor) => place_of(cursor),
@@ -40,7 +38,7 @@ impl Pages {
         let page = place.and_then(|place| Some((place, self.encoded.get(place)?)));
         let (place, encoded) =
             page.ok_or_else(|| RpcError::invalid_params(format!("unknown cursor {cursor:?}")))?;
-        Ok(encoded.get_or_init(|| Arc::from(stamp(result(kind, list, place)))).clone())
+        Ok(encoded.get_or_init(|| stamp(result(kind, list, place))).clone())
     }
 }
 
@@ -50,12 +48,12 @@ fn place_of(cursor: &str) -> Option<usize> {
     at.is_multiple_of(PAGE_ITEMS_MAX).then_some(at / PAGE_ITEMS_MAX)
 }
 
-fn result(kind: ListKind, list: &List, place: usize) -> Box<RawValue> {
+fn result(kind: ListKind, list: &List, place: usize) -> RawJson {
     let start = place * PAGE_ITEMS_MAX;
     let rest = list.items.get(start..).unwrap_or_default();
     let shown = &rest[..rest.len().min(PAGE_ITEMS_MAX)];
     let mut result = RawObject::new();
-    result.set(kind.member(), raw(&shown.iter().map(|item| &*item.raw).collect::<Vec<_>>()));
+    result.set(kind.member(), raw(&shown.iter().map(|item| &item.raw).collect::<Vec<_>>()));
     if rest.len() > shown.len() {
         result.set("nextCursor", raw(&format!("at-{}", start + shown.len())));
     }
@@ -69,15 +67,15 @@ mod tests {
 
     #[test]
     fn pages_cover_the_list_once_and_end() {
-        let item = |n: usize| Item { key: n.to_string().into(), raw: Arc::from(raw(&n)) };
+        let item = |n: usize| Item { key: n.to_string().into(), raw: raw(&n) };
         let list = List { version: 1, items: (0..PAGE_ITEMS_MAX * 2 + 1).map(item).collect() };
         let pages = Pages::of(&list);
         let page = |cursor: Option<&str>| pages.page(ListKind::Tools, &list, cursor, |result| result);
         let (mut cursor, mut seen) = (None::<String>, Vec::new());
         for _ in 0..3 {
-            let result = RawObject::parse(page(cursor.as_deref()).unwrap().get()).unwrap();
+            let result = page(cursor.as_deref()).unwrap().to_object().unwrap();
             seen.extend(result.read::<Vec<usize>>("tools").unwrap().unwrap());
-            cursor = result.text("nextCursor");
+            cursor = result.text("nextCursor").map(String::from);
         }
         assert_eq!(cursor, None);
         assert_eq!(seen, (0..PAGE_ITEMS_MAX * 2 + 1).collect::<Vec<_>>());
@@ -92,7 +90,7 @@ mod tests {
         let pages = Pages::of(&list);
         let first = pages.page(ListKind::Prompts, &list, None, |result| result).unwrap();
         let again = pages.page(ListKind::Prompts, &list, None, |_| unreachable!()).unwrap();
-        assert!(Arc::ptr_eq(&first, &again));
+        assert!(std::ptr::eq(first.get(), again.get()));
         assert_eq!(first.get(), r#"{"prompts":[]}"#);
     }
 }

@@ -5,13 +5,12 @@ use std::sync::{Arc, OnceLock};
 
 use erlmcp_metrics::Histogram;
 use serde_json::Value;
-use serde_json::value::RawValue;
 
 use super::headers::{HeaderParam, header_params};
 use super::listing::Pages;
 use super::names::{prefixed, separator};
 use crate::mcp::{
-    Catalog, Item, List, ListKind, RawObject, RpcError, ServerCapabilities, TASKS_EXTENSION, raw,
+    Catalog, Item, List, ListKind, RawJson, RawObject, RpcError, ServerCapabilities, TASKS_EXTENSION, raw,
 };
 
 /// Target of a name: the place of its provider, and the provider's own name.
@@ -91,8 +90,8 @@ impl Merged {
         &self,
         kind: ListKind,
         cursor: Option<&str>,
-        stamp: impl FnOnce(Box<RawValue>) -> Box<RawValue>,
-    ) -> Result<Arc<RawValue>, RpcError> {
+        stamp: impl FnOnce(RawJson) -> RawJson,
+    ) -> Result<RawJson, RpcError> {
         self.pages[kind as usize].page(kind, self.catalog.list(kind), cursor, stamp)
     }
 
@@ -128,7 +127,7 @@ impl Merged {
     /// Whether the provider in `place` declares tasks, in either era's way.
     pub(super) fn offers_tasks(&self, place: usize) -> bool {
         let Some(ServerCapabilities(offers)) = self.offers.get(place) else { return false };
-        let extensions = offers.read::<RawObject>("extensions").ok().flatten();
+        let extensions = offers.object("extensions");
         offers.get("tasks").is_some()
             || extensions.is_some_and(|members| members.get(TASKS_EXTENSION).is_some())
     }
@@ -181,9 +180,9 @@ fn merge_list(sources: &[CatalogSource], natives: usize, kind: ListKind) -> (Lis
 
 fn renamed(kind: ListKind, provider: &str, item: &Item) -> Item {
     let key: Arc<str> = prefixed(kind, provider, &item.key).into();
-    let Ok(mut members) = RawObject::parse(item.raw.get()) else { unreachable!("an item is an object") };
+    let Ok(mut members) = item.raw.to_object() else { unreachable!("an item is an object") };
     members.set(kind.key(), raw(&*key));
-    Item { key, raw: Arc::from(members.to_raw()) }
+    Item { key, raw: members.to_raw() }
 }
 
 /// The union: an object's members are united, `true` wins over `false`.
@@ -246,7 +245,7 @@ mod tests {
     fn source(name: &str, prefix: Option<&str>, tools: &[&str]) -> CatalogSource {
         let items = tools.iter().map(|tool| {
             let json = format!(r#"{{"name":"{tool}","inputSchema":{{}},"x":1.0}}"#);
-            Item::read(ListKind::Tools, &serde_json::value::RawValue::from_string(json).unwrap()).unwrap()
+            Item::read(ListKind::Tools, &RawJson::parse(json).unwrap()).unwrap()
         });
         let tools = List { version: 1, items: items.collect() };
         CatalogSource {

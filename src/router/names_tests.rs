@@ -116,7 +116,7 @@ fn assert_shown(what: &str, text: &str) {
 
 async fn ask(router: &Router, caller: &Caller, method: &str, params: &Value) -> String {
     let text = json!({"jsonrpc": "2.0", "id": 1, "method": method, "params": params}).to_string();
-    let Ok(Message::Request(request)) = parse(text.as_bytes()) else { panic!("no request: {text}") };
+    let Ok(Message::Request(request)) = parse(text.to_owned()) else { panic!("no request: {text}") };
     let (responder, _frames) = Responder::new(None, CancellationToken::new());
     let answer = router.serve(&request, caller, &responder).await;
     answer.unwrap_or_else(|fault| panic!("{method} {params}: {fault}")).get().to_owned()
@@ -152,13 +152,14 @@ async fn providers_get_their_own_names_and_clients_get_names_that_lead_back() {
     for caller in [LEGACY_LATEST, MODERN_LATEST].map(caller) {
         let call = ask(&router, &caller, "tools/call", &json!({"name": "up__mine"})).await;
         let call = RawObject::parse(&call).unwrap();
-        let task = crate::mcp::created_task(&call).and_then(|task| task.text("taskId")).unwrap();
+        let task =
+            crate::mcp::created_task(&call).and_then(|task| task.text("taskId").map(String::from)).unwrap();
         for method in METHOD_NAMES.iter().copied().map(Method::from) {
             let asked = if method.is_in(caller.era()) { params_of(&method, &task) } else { vec![] };
             for params in asked {
                 assert_shown(&method, &ask(&router, &caller, &method, &params).await);
                 let told = up.told.lock().unwrap().pop().unwrap();
-                assert!(told.contains(OWN) && !told.contains("up") && !told.contains(&task), "{told}");
+                assert!(told.contains(OWN) && !told.contains("up") && !told.contains(&*task), "{told}");
             }
             if !method.is_in(Era::Legacy) && !method.is_in(Era::Modern) {
                 let mut own = with_task(method.tells_of_task());

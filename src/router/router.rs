@@ -7,7 +7,6 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use erlmcp_metrics::Register;
-use serde_json::value::RawValue;
 use tokio::sync::{broadcast, watch};
 use tokio_util::sync::CancellationToken;
 
@@ -16,8 +15,8 @@ use super::dispatch::Routes;
 use super::headers::HeaderParam;
 use super::task_key::TaskKey;
 use crate::mcp::{
-    Caller, Catalog, Era, Event, ListKind, Notification, Provider, RawObject, Request, Responder, RpcError,
-    Served, TaskName,
+    Caller, Catalog, Era, Event, ListKind, Notification, Provider, RawJson, RawObject, Request, Responder,
+    RpcError, Served, TaskName,
 };
 
 /// Events of all providers that may wait for the slowest reader. A reader that lags must assume that anything
@@ -132,7 +131,7 @@ impl Router {
 
     /// The params of a notification about `task` as this caller may see them.
     #[must_use]
-    pub fn task_params(&self, caller: &Caller, task: &TaskName, params: &RawValue) -> RawObject {
+    pub fn task_params(&self, caller: &Caller, task: &TaskName, params: &RawJson) -> RawObject {
         self.now().task_params(caller, task, params)
     }
 
@@ -151,8 +150,8 @@ impl Router {
         era: Era,
         kind: ListKind,
         params: &RawObject,
-        stamp: impl FnOnce(Box<RawValue>) -> Box<RawValue>,
-    ) -> Result<Arc<RawValue>, RpcError> {
+        stamp: impl FnOnce(RawJson) -> RawJson,
+    ) -> Result<RawJson, RpcError> {
         self.now().page(era, kind, params, stamp)
     }
 

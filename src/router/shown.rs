@@ -5,14 +5,12 @@
 
 use std::sync::Arc;
 
-use serde_json::value::RawValue;
-
 use super::by_task::TaskMemory;
 use super::names::prefixed;
 use super::owner::Owner;
 use super::task_ids::Says;
 use super::task_key::Purpose;
-use crate::mcp::{Caller, ListKind, Method, Names, RawObject, raw};
+use crate::mcp::{Caller, ListKind, Method, Names, RawJson, RawObject, raw};
 
 /// The names of one provider.
 pub(super) struct ProviderNames {
@@ -46,9 +44,9 @@ pub(super) fn shown_uri(prefix: &str, own: &str) -> String {
 }
 
 /// `result` of the provider with this prefix, in which each resource has the name that leads back to it.
-pub(super) fn with_links(prefix: Option<&str>, result: Box<RawValue>) -> Box<RawValue> {
+pub(super) fn with_links(prefix: Option<&str>, result: RawJson) -> RawJson {
     let Some(prefix) = prefix.filter(|_| names_resources(&result)) else { return result };
-    let Ok(mut members) = RawObject::parse(result.get()) else { return result };
+    let Ok(mut members) = result.to_object() else { return result };
     show_links(prefix, &mut members);
     members.to_raw()
 }
@@ -79,7 +77,7 @@ pub(super) fn show_links(prefix: &str, message: &mut RawObject) {
     }
 }
 
-fn names_resources(text: &RawValue) -> bool {
+fn names_resources(text: &RawJson) -> bool {
     text.get().contains("\"uri\"")
 }
 

@@ -55,7 +55,7 @@ fn replace(task: &mut RawObject, show: &dyn Fn(&str) -> String) {
 
 fn within(message: &mut RawObject, key: &str, change: &dyn Fn(&mut RawObject)) {
     let Some(value) = message.get(key).filter(|value| may_name_task(value)) else { return };
-    if let Ok(mut members) = RawObject::parse(value.get()) {
+    if let Ok(mut members) = value.to_object() {
         change(&mut members);
         message.set(key, members.to_raw());
     }

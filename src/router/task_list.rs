@@ -3,8 +3,6 @@
 //! One provider after the other; our cursor, sealed, names the provider and holds its own cursor. A provider
 //! that fails is left out rather than hiding the others' tasks.
 
-use serde_json::value::RawValue;
-
 use super::by_task::Tasks;
 use super::created::Mine;
 use super::dispatch::RoutedRequest;
@@ -12,7 +10,7 @@ use super::listing::PAGE_ITEMS_MAX;
 use super::owner::Owner;
 use super::task_ids::Says;
 use super::task_key::Purpose;
-use crate::mcp::{CallResult, Era, Method, RawObject, RpcError, code, raw};
+use crate::mcp::{CallResult, Era, Method, RawJson, RawObject, RpcError, code, raw};
 
 /// Most pages that are read from providers for one page of ours. If all tasks of an upstream belong to
 /// others, it must neither hold one request for ever nor send the client through hundreds of empty pages.
@@ -29,11 +27,11 @@ struct At {
 struct Page {
     /// The first answer, whose unknown members are kept.
     first: Option<RawObject>,
-    tasks: Vec<Box<RawValue>>,
+    tasks: Vec<RawJson>,
 }
 
 impl Page {
-    fn finish(self, next: Option<String>) -> Box<RawValue> {
+    fn finish(self, next: Option<String>) -> RawJson {
         let mut result = self.first.unwrap_or_default();
         result.set("tasks", raw(&self.tasks));
         result.remove("nextCursor");
@@ -107,7 +105,8 @@ impl Tasks {
         }
         let provider = &self.providers[at.place];
         let result = provider.serve(&request, asked.caller, asked.responder).await?;
-        RawObject::parse(result.get())
+        result
+            .to_object()
             .map_err(|error| RpcError::internal(format!("{:?}: tasks/list: {error}", provider.name())))
     }
 
@@ -130,7 +129,7 @@ impl Tasks {
             }
             page.tasks.push(task.to_raw());
         }
-        let next = answer.text("nextCursor");
+        let next = answer.text("nextCursor").map(String::from);
         page.first.get_or_insert(answer);
         next
     }

@@ -30,7 +30,14 @@ impl Worker {
     fn serve_now(&self, request: &Request, era: Era) -> Result<Value, RpcError> {
         let mut tasks = self.tasks.lock().unwrap();
         if &*request.method == "tools/call" {
-            let id = request.params.read::<RawObject>("arguments").unwrap().unwrap().text("id").unwrap();
+            let id = request
+                .params
+                .read::<RawObject>("arguments")
+                .unwrap()
+                .unwrap()
+                .text("id")
+                .unwrap()
+                .into_owned();
             tasks.insert(id.clone(), "working");
             return Ok(match era {
                 Era::Legacy => json!({"task": {"taskId": id, "kept": 1}}),
@@ -50,7 +57,7 @@ impl Worker {
             return Err(RpcError::method_not_found(era, "tasks/none"));
         }
         let id = request.params.text("taskId").unwrap();
-        let status = tasks.get_mut(&id).ok_or_else(|| RpcError::invalid_params("not here"))?;
+        let status = tasks.get_mut(&*id).ok_or_else(|| RpcError::invalid_params("not here"))?;
         match &*request.method {
             "tasks/cancel" => *status = "cancelled",
             "tasks/result" => return Ok(json!({"content": [], "_meta": {RELATED: {"taskId": id}}})),
@@ -135,7 +142,7 @@ fn session(key: &'static str) -> Caller {
 
 async fn ask(router: &Router, caller: &Caller, method: &str, params: Value) -> Result<Value, RpcError> {
     let text = json!({"jsonrpc": "2.0", "id": 1, "method": method, "params": params}).to_string();
-    let Ok(Message::Request(request)) = parse(text.as_bytes()) else { panic!("no request: {text}") };
+    let Ok(Message::Request(request)) = parse(text.to_owned()) else { panic!("no request: {text}") };
     let (responder, _frames) = Responder::new(None, CancellationToken::new());
     let answer = router.serve(&request, caller, &responder).await;
     answer.map(|result| serde_json::from_str(result.get()).unwrap())
@@ -288,8 +295,7 @@ async fn a_listener_is_notified_of_its_own_tasks_with_their_sealed_ids() {
     let task = router.task(&alice, &id).unwrap();
     assert_ne!(router.task(&alice, "t").unwrap(), task, "the node's own task of that name is another");
     let mut events = router.events();
-    let params =
-        Arc::from(raw(&json!({"taskId": "t", "kept": 1.5, "result": {"_meta": {RELATED: {"taskId": "t"}}}})));
+    let params = raw(&json!({"taskId": "t", "kept": 1.5, "result": {"_meta": {RELATED: {"taskId": "t"}}}}));
     let own = TaskName { upstream: None, own: "t".into() };
     up.events.send(Event::TaskChanged { task: own, method: "notifications/tasks".into(), params }).unwrap();
     let Event::TaskChanged { task: heard, params, .. } = events.recv().await.unwrap() else {

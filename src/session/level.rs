@@ -51,7 +51,7 @@ fn log_level(message: &[u8]) -> Option<LogLevel> {
     if envelope.text("method")? != *Method::LogMessage {
         return None;
     }
-    let params = envelope.read::<RawObject>("params").ok().flatten().unwrap_or_default();
+    let params = envelope.object("params").unwrap_or_default();
     Some(params.read("level").ok().flatten().unwrap_or(LogLevel::Info))
 }
 

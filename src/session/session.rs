@@ -10,7 +10,6 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 
 use bytes::Bytes;
 use parking_lot::Mutex;
-use serde_json::value::RawValue;
 use tokio::sync::Notify;
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
@@ -21,7 +20,7 @@ use super::log::{After, EventId, LoggedEvent};
 use super::reader::{Reader, StreamGone};
 use super::streams::{OWN, Streams};
 use crate::config::ServiceConfig;
-use crate::mcp::{ClientCapabilities, Held, Id, LogLevel, ServerRequests, SessionPort, Version};
+use crate::mcp::{ClientCapabilities, Held, Id, LogLevel, RawJson, ServerRequests, SessionPort, Version};
 use crate::refusal::Refusal;
 
 /// Most subscriptions of one session: enough for a person or an agent, and too few to fill the node's index.
@@ -45,7 +44,7 @@ pub struct SessionParams {
     /// Questions that the client takes.
     pub capabilities: Arc<ClientCapabilities>,
     /// `clientInfo`, raw.
-    pub client_info: Option<Arc<RawValue>>,
+    pub client_info: Option<RawJson>,
     /// Bytes of both, as received.
     pub described_bytes: usize,
     /// The client that opened it.

@@ -8,9 +8,7 @@ mod to_modern;
 
 use std::sync::Arc;
 
-use serde_json::value::RawValue;
-
-use crate::mcp::{Caller, Era, Meta, RawObject, Request, Responder, SessionPort};
+use crate::mcp::{Caller, Era, Meta, RawJson, RawObject, Request, Responder, SessionPort};
 
 use super::catalog::CatalogStore;
 use super::client::McpClient;
@@ -48,7 +46,7 @@ pub(super) async fn call(
     caller: &Caller,
     responder: &Responder,
     permit: RequestPermit,
-) -> Result<Box<RawValue>, Failure> {
+) -> Result<RawJson, Failure> {
     if client.speaks(caller.era()) {
         return client.call(request, caller, responder, permit).await;
     }
@@ -80,7 +78,7 @@ pub(super) async fn call_in_own_session(
     caller: &Caller,
     responder: &Responder,
     permit: RequestPermit,
-) -> Result<Box<RawValue>, Failure> {
+) -> Result<RawJson, Failure> {
     let session: Arc<dyn SessionPort> = Arc::new(to_legacy::SingleCall::new(caller));
     let end = SessionEnd { sessions: sessions.clone(), session };
     let (translated, as_legacy) = (to_legacy::request(request), to_legacy::caller(caller));

@@ -21,15 +21,16 @@ use std::sync::atomic::{AtomicBool, AtomicU32, AtomicU64, Ordering};
 use std::sync::{Arc, OnceLock, Weak};
 use std::time::Duration;
 
+use bytes::Bytes;
 use futures_util::StreamExt;
 use parking_lot::Mutex;
-use serde_json::value::RawValue;
 use tokio::sync::{Notify, OnceCell};
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
 
 use crate::mcp::{
-    Caller, Era, Id, Message, Method, Notification, RawObject, Request, Response, RpcError, code, parse,
+    Caller, Era, Id, Message, Method, Notification, RawJson, RawObject, Request, Response, RpcError, code,
+    parse,
 };
 
 use super::failure::{Failure, HttpRefusal, too_long};
@@ -233,7 +234,7 @@ impl McpClient {
     /// Passes a client's notification on without waiting.
     pub(super) fn notify(&self, notification: &Notification) {
         let params = (!notification.params.is_empty()).then(|| notification.params.to_raw());
-        let message = crate::mcp::encode_notification(&notification.method, params.as_deref());
+        let message = crate::mcp::encode_notification(&notification.method, params.as_ref());
         if !self.transport.notify(message) {
             self.state.counts.dropped.add(1);
         }
@@ -264,12 +265,12 @@ impl McpClient {
     }
 
     /// One message of the upstream.
-    fn read(&self, bytes: &[u8]) -> Result<Message, (Option<Id>, RpcError)> {
+    fn read(&self, bytes: &Bytes) -> Result<Message, (Option<Id>, RpcError)> {
         self.heard().fetch_add(1, Ordering::Relaxed);
-        parse(bytes).or_else(|fault| match numbers::without_nan(bytes) {
+        parse(bytes.clone()).or_else(|fault| match numbers::without_nan(bytes) {
             Some(mended) => {
                 self.state.note_once("it sends NaN or Infinity, which JSON does not have: clients read null");
-                parse(&mended)
+                parse(mended)
             }
             None => Err(fault),
         })
@@ -349,12 +350,12 @@ async fn read(client: Weak<McpClient>, closed: CancellationToken, mut incoming: 
 }
 
 /// Reads a JSON-RPC error object of an upstream as the error that the client gets.
-pub(super) fn error_of(error: &RawValue) -> RpcError {
-    let Ok(members) = RawObject::parse(error.get()) else {
+pub(super) fn error_of(error: &RawJson) -> RpcError {
+    let Ok(members) = error.to_object() else {
         return RpcError::internal("the upstream sent an error that is not an object");
     };
     let code = members.read::<i64>("code").ok().flatten().unwrap_or(code::INTERNAL);
-    let message = members.text("message").unwrap_or_else(|| "no reason given".to_owned());
+    let message = members.text("message").unwrap_or("no reason given".into()).into_owned();
     RpcError { code, message, data: members.get("data").map(ToOwned::to_owned), status: 200 }
 }
 
@@ -362,7 +363,7 @@ pub(super) fn error_of(error: &RawValue) -> RpcError {
 /// 404 a meaning; they are kept.
 fn refusal(era: Era, refused: HttpRefusal) -> Failure {
     let status = refused.status;
-    match parse(&refused.body) {
+    match parse(refused.body.clone()) {
         Ok(Message::Response(Response { outcome: Err(error), .. })) => {
             let keeps = era == Era::Modern && matches!(status.as_u16(), 400 | 404);
             let error = error_of(&error);

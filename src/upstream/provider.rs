@@ -4,14 +4,13 @@ use std::pin::Pin;
 use std::sync::Arc;
 use std::time::Duration;
 
-use serde_json::value::RawValue;
 use tokio::sync::{broadcast, watch};
 
 use crate::api::Upstream;
 use crate::clock::Clock;
 use crate::mcp::{
-    Caller, Catalog, Era, Event, LogLevel, Method, Names, Notification, Provider, RawObject, Request,
-    Responder, RpcError, Served,
+    Caller, Catalog, Era, Event, LogLevel, Method, Names, Notification, Provider, RawJson, RawObject,
+    Request, Responder, RpcError, Served,
 };
 
 use super::bridge;
@@ -78,7 +77,7 @@ impl UpstreamProvider {
         caller: &Caller,
         responder: &Responder,
         permit: RequestPermit,
-    ) -> Result<Box<RawValue>, RpcError> {
+    ) -> Result<RawJson, RpcError> {
         let (connections, method) = (&self.connections, &request.method);
         let catalogs = &connections.state.catalogs;
         if let (Some(sessions), Some(session)) = (&self.sessions, &caller.session) {
@@ -130,7 +129,7 @@ impl UpstreamProvider {
         request: &Request,
         caller: &Caller,
         responder: &Responder,
-    ) -> Result<Box<RawValue>, RpcError> {
+    ) -> Result<RawJson, RpcError> {
         let (connections, method) = (&self.connections, &request.method);
         let (era, other) = match caller.era() {
             Era::Modern => (Era::Modern, Era::Legacy),
@@ -161,7 +160,7 @@ impl UpstreamProvider {
     }
 
     /// Sets the log level of an upstream that has one for all. Each client still gets only what it wants.
-    async fn log_at_least(&self, level: Option<LogLevel>) -> Result<Box<RawValue>, RpcError> {
+    async fn log_at_least(&self, level: Option<LogLevel>) -> Result<RawJson, RpcError> {
         let (connections, method) = (&self.connections, Method::SetLevel);
         let catalogs = &connections.state.catalogs;
         let has_log = catalogs.may_support(Era::Legacy)

@@ -10,11 +10,12 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
 use parking_lot::Mutex;
-use serde_json::value::RawValue;
 use tokio::sync::Semaphore;
 use tokio_util::sync::CancellationToken;
 
-use crate::mcp::{Caller, Method, Notification, RawObject, Request, Responder, RpcError, SessionPort};
+use crate::mcp::{
+    Caller, Method, Notification, RawJson, RawObject, Request, Responder, RpcError, SessionPort,
+};
 
 use super::backoff::{Backoff, jitter};
 use super::client::McpClient;
@@ -104,7 +105,7 @@ impl SessionConnections {
         caller: &Caller,
         responder: &Responder,
         permit: RequestPermit,
-    ) -> Result<Box<RawValue>, RpcError> {
+    ) -> Result<RawJson, RpcError> {
         let (state, method) = (&self.connections.state, &request.method);
         if *method == Method::SetLevel && self.slots.get(session.key()).and_then(|slot| slot.now()).is_none()
         {

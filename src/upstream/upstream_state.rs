@@ -10,13 +10,13 @@ use std::sync::atomic::{AtomicBool, AtomicU64};
 use std::time::Duration;
 
 use parking_lot::Mutex;
-use serde_json::value::RawValue;
 use tokio::sync::{Notify, broadcast};
 use tokio_util::sync::CancellationToken;
 
 use crate::api::{HealthState, Upstream};
 use crate::mcp::{
-    Caller, Era, Event, Method, Names, RawObject, Request, Responder, RpcError, TaskName, encode_notification,
+    Caller, Era, Event, Method, Names, RawJson, RawObject, Request, Responder, RpcError, TaskName,
+    encode_notification,
 };
 use crate::refusal::Refusal;
 
@@ -222,13 +222,13 @@ impl UpstreamState {
 
     /// Serves a request within the limits that hold for every transport: admitted names, permits, time,
     /// cancellation. `work` takes the permit and holds it until the upstream is done with the request.
-    pub(super) async fn bounded<F: Future<Output = Result<Box<RawValue>, RpcError>>>(
+    pub(super) async fn bounded<F: Future<Output = Result<RawJson, RpcError>>>(
         &self,
         request: &Request,
         caller: &Caller,
         responder: &Responder,
         work: impl FnOnce(RequestPermit) -> F,
-    ) -> Result<Box<RawValue>, RpcError> {
+    ) -> Result<RawJson, RpcError> {
         let permit = self.permit(request, caller)?;
         if request.method == Method::ToolsCall {
             let name = request.params.text("name").unwrap_or_default();
@@ -244,8 +244,8 @@ impl UpstreamState {
         &self,
         request: &Request,
         responder: &Responder,
-        work: impl Future<Output = Result<Box<RawValue>, RpcError>>,
-    ) -> Result<Box<RawValue>, RpcError> {
+        work: impl Future<Output = Result<RawJson, RpcError>>,
+    ) -> Result<RawJson, RpcError> {
         let longest = Duration::from_millis(self.options.call_max_ms);
         tokio::select! {
             answer = work => answer,
@@ -294,7 +294,7 @@ impl UpstreamState {
             return false;
         }
         if let Some(task_id) = params.text("taskId") {
-            let params = Arc::from(params.to_raw());
+            let params = params.to_raw();
             let task = TaskName { upstream: None, own: task_id.into() };
             self.tell(Event::TaskChanged { task, method: method.clone(), params });
         }

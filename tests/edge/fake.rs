@@ -4,11 +4,10 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex};
 
 use erlmcp::mcp::{
-    Caller, Catalog, Era, Event, Item, List, ListKind, Notification, Provider, RawObject, Request, Responder,
-    RpcError, Served, ServerCapabilities, encode_notification, raw,
+    Caller, Catalog, Era, Event, Item, List, ListKind, Notification, Provider, RawJson, RawObject, Request,
+    Responder, RpcError, Served, ServerCapabilities, encode_notification, raw,
 };
 use serde_json::json;
-use serde_json::value::RawValue;
 use tokio::sync::{Notify, broadcast, watch};
 
 const OFFERS: &str = r#"{"tools":{"listChanged":true},"prompts":{},
@@ -128,12 +127,12 @@ impl Fake {
         request: &Request,
         caller: &Caller,
         responder: &Responder,
-    ) -> Result<Box<RawValue>, RpcError> {
+    ) -> Result<RawJson, RpcError> {
         let name = request.params.text("name").unwrap();
         let arguments =
             request.params.read::<serde_json::Value>("arguments").ok().flatten().unwrap_or_default();
         let count = arguments["count"].as_u64().unwrap_or(1);
-        let text = match name.as_str() {
+        let text = match &*name {
             "echo" => return Ok(raw(&json!({ "content": [], "echo": arguments }))),
             "params" => format!("{:?}", request.param_headers),
             "wait" | "wait_again" => self.wait(responder).await,
@@ -244,7 +243,7 @@ impl Provider for Fake {
                     if uri != "test://one" {
                         return Err(RpcError::resource_not_found(caller.era(), &uri));
                     }
-                    Ok(RawValue::from_string("{\"contents\":[\n\n]}".to_owned()).unwrap())
+                    Ok(RawJson::parse("{\"contents\":[\n\n]}".to_owned()).unwrap())
                 }
                 method => Err(RpcError::method_not_found(caller.era(), method)),
             };

@@ -372,7 +372,7 @@ async fn a_listener_is_acknowledged_first_and_gets_only_the_requested_changes() 
         server.fake.emit(Event::TaskChanged {
             task: TaskName { upstream: None, own: task.into() },
             method: "notifications/tasks".into(),
-            params: erlmcp::mcp::raw(&json!({ "taskId": task, "_meta": { "a": 1 } })).into(),
+            params: erlmcp::mcp::raw(&json!({ "taskId": task, "_meta": { "a": 1 } })),
         });
     }
     let message = wire.message().await.unwrap().json();

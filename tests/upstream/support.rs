@@ -9,12 +9,11 @@ use bytes::Bytes;
 use erlmcp::config::{Gateway, Upstream};
 use erlmcp::mcp::{
     Caller, Catalog, ClientCapabilities, Era, Event, Held, LEGACY_LATEST, LogLevel, MODERN_LATEST, Message,
-    Notification, Outbound, Provider, RawObject, Request, RequestStates, Responder, RpcError, ServerRequests,
-    SessionPort, input_required, parse, raw,
+    Notification, Outbound, Provider, RawJson, RawObject, Request, RequestStates, Responder, RpcError,
+    ServerRequests, SessionPort, input_required, parse, raw,
 };
 use erlmcp::upstream::{UpstreamDeps, UpstreamOptions, Upstreams};
 use serde_json::Value;
-use serde_json::value::RawValue;
 use tokio::sync::broadcast;
 use tokio_util::sync::CancellationToken;
 
@@ -153,13 +152,13 @@ impl Client {
             ended: CancellationToken::new(),
             level: Mutex::default(),
         });
-        let capabilities = RawValue::from_string(capabilities.to_owned()).unwrap();
+        let capabilities = RawJson::parse(capabilities.to_owned()).unwrap();
         let caller = Caller {
             version: LEGACY_LATEST,
             principal: "anonymous".into(),
             address: std::net::Ipv4Addr::LOCALHOST.into(),
             capabilities: Arc::new(ClientCapabilities::read(&capabilities).unwrap()),
-            client_info: Some(Arc::from(raw(&serde_json::json!({"name": "tester", "version": "9"})))),
+            client_info: Some(raw(&serde_json::json!({"name": "tester", "version": "9"}))),
             log_level: None,
             session: Some(session.clone()),
         };
@@ -203,7 +202,7 @@ impl Client {
         let mut params = RawObject::parse(params).unwrap();
         if self.caller.era() == Era::Modern {
             let mut meta = match params.get("_meta") {
-                Some(meta) => RawObject::parse(meta.get()).unwrap(),
+                Some(meta) => meta.to_object().unwrap(),
                 None => RawObject::new(),
             };
             meta.set("io.modelcontextprotocol/protocolVersion", raw("2026-07-28"));
@@ -215,7 +214,7 @@ impl Client {
         }
         let text =
             format!(r#"{{"jsonrpc":"2.0","id":"mine","method":"{method}","params":{}}}"#, params.to_raw());
-        match parse(text.as_bytes()).unwrap() {
+        match parse(text.to_owned()).unwrap() {
             Message::Request(request) => request,
             other => panic!("{other:?}"),
         }
@@ -227,7 +226,7 @@ impl Client {
         loop {
             let answer =
                 self.send_until(provider, method, params.to_raw().get(), CancellationToken::new()).await;
-            let asked = answer.outcome.as_ref().ok().and_then(|result| input_required(result));
+            let asked = answer.outcome.as_ref().ok().and_then(input_required);
             let Some(asked) = asked else { return answer };
             let questions: serde_json::Map<String, Value> = asked.read("inputRequests").unwrap().unwrap();
             let mut answers = RawObject::new();
@@ -264,7 +263,7 @@ impl Client {
         let serving = async {
             let outcome = provider.serve(&request, &self.caller, &responder).await;
             if let Some(held) = responder.take_held() {
-                self.held.lock().unwrap().insert(request.params.text("uri"), held);
+                self.held.lock().unwrap().insert(request.params.text("uri").map(String::from), held);
             }
             drop(responder);
             outcome
@@ -293,9 +292,7 @@ impl Client {
         let Some(mut response) = (self.answerer)(question) else { return };
         response["jsonrpc"] = "2.0".into();
         response["id"] = id.clone();
-        let Ok(Message::Response(response)) = parse(response.to_string().as_bytes()) else {
-            panic!("{response}")
-        };
+        let Ok(Message::Response(response)) = parse(response.to_string()) else { panic!("{response}") };
         assert!(self.asks.as_ref().unwrap().answer(response));
     }
 
@@ -323,7 +320,7 @@ impl Client {
 /// Messages that a client got.
 #[derive(Debug)]
 pub struct Answer {
-    pub outcome: Result<Box<RawValue>, RpcError>,
+    pub outcome: Result<RawJson, RpcError>,
     pub frames: Vec<Value>,
 }
 

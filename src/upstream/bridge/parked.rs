@@ -9,15 +9,14 @@ use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use parking_lot::Mutex;
-use serde_json::value::RawValue;
 use serde_json::{Value, json};
 use tokio::time::Instant;
 use tokio_util::sync::{CancellationToken, DropGuard};
 use tokio_util::task::{AbortOnDropHandle, TaskTracker};
 
 use crate::mcp::{
-    Caller, INPUT_REQUIRED, Id, Message, Method, Outbound, Outbox, RawObject, Request, RequestStates,
-    Responder, Response, ServerRequests, code, parse, raw,
+    Caller, INPUT_REQUIRED, Id, Message, Method, Outbound, Outbox, RawJson, RawObject, Request,
+    RequestStates, Responder, Response, ServerRequests, code, parse, raw,
 };
 use crate::upstream::failure::Failure;
 
@@ -28,7 +27,7 @@ const GATHERING: Duration = Duration::from_millis(20);
 /// Time for an upstream to end a call whose client did not come back.
 const ENDING: Duration = Duration::from_secs(1);
 
-type Outcome = Result<Box<RawValue>, Failure>;
+type Outcome = Result<RawJson, Failure>;
 
 /// The parked calls of one upstream.
 pub(in crate::upstream) struct ParkedCalls {
@@ -69,7 +68,7 @@ impl ParkedCalls {
     /// The state in `request` that names a parked call.
     pub(in crate::upstream) fn state_in(&self, request: &Request) -> Option<String> {
         let state = request.params.text("requestState")?;
-        self.states.node_of(&state).is_some().then_some(state)
+        self.states.node_of(&state).is_some().then(|| state.into_owned())
     }
 
     /// Serves a request by `work`, which gets a responder that can ask. Returns its result, or the questions.
@@ -120,7 +119,7 @@ impl ParkedCalls {
         };
         let mut call = found.ok_or_else(|| Failure::Refused(RequestStates::refusal()))?;
         call.expiry = None;
-        let answers = request.params.read::<RawObject>("inputResponses").ok().flatten().unwrap_or_default();
+        let answers = request.params.object("inputResponses").unwrap_or_default();
         for (id, answer) in answers.iter() {
             if call.open.remove(id).is_some() {
                 call.answer(id, Ok(answer.to_owned()));
@@ -177,7 +176,7 @@ async fn give_up(parked: &Weak<ParkedCalls>, state: &str) {
 }
 
 impl AskingCall {
-    fn answer(&self, id: &str, outcome: Result<Box<RawValue>, Box<RawValue>>) {
+    fn answer(&self, id: &str, outcome: Result<RawJson, RawJson>) {
         // The upstream may have withdrawn its question.
         let _ = self.asks.answer(Response { id: Some(Id::from_text(id)), outcome });
     }
@@ -209,7 +208,7 @@ impl AskingCall {
     /// Passes a message on to the client. Returns whether it is a question, which is kept.
     async fn take(&mut self, message: Outbound, responder: &Responder) -> Result<bool, Failure> {
         let Outbound::Message(message) = message else { return Ok(false) };
-        match parse(&message) {
+        match parse(message) {
             Ok(Message::Request(mut question)) => {
                 // Only the older era has it.
                 question.params.remove("elicitationId");
@@ -231,6 +230,6 @@ impl AskingCall {
 /// The params that a client repeats when it answers.
 fn repeated(params: &RawObject) -> Value {
     let kept = params.iter().filter(|(name, _)| !["_meta", "inputResponses", "requestState"].contains(name));
-    let read = |value: &RawValue| serde_json::from_str(value.get()).unwrap_or_default();
+    let read = |value: &RawJson| serde_json::from_str(value.get()).unwrap_or_default();
     Value::Object(kept.map(|(name, value)| (name.to_owned(), read(value))).collect())
 }

@@ -6,11 +6,10 @@ use std::time::Duration;
 
 use futures_util::future::try_join_all;
 use serde_json::json;
-use serde_json::value::RawValue;
 
 use crate::mcp::{
-    Caller, Id, Meta, Method, RawObject, Request, Responder, RpcError, ServerRequestError, input_required,
-    raw,
+    Caller, Id, Meta, Method, RawJson, RawObject, Request, Responder, RpcError, ServerRequestError,
+    input_required, raw,
 };
 use crate::random;
 use crate::upstream::client::{McpClient, error_of, may_ask};
@@ -32,7 +31,7 @@ pub(super) async fn call(
     caller: &Caller,
     responder: &Responder,
     permit: RequestPermit,
-) -> Result<Box<RawValue>, Failure> {
+) -> Result<RawJson, Failure> {
     let mut pages = Vec::new();
     let outcome = converse(client, request, caller, responder, permit, &mut pages).await;
     for page in pages {
@@ -50,7 +49,7 @@ async fn converse(
     responder: &Responder,
     permit: RequestPermit,
     pages: &mut Vec<String>,
-) -> Result<Box<RawValue>, Failure> {
+) -> Result<RawJson, Failure> {
     let (as_modern, mut translated) = (to_modern::caller(caller), to_modern::request(request, caller));
     let (mut rounds, mut pause) = (0, PAUSE);
     loop {
@@ -62,7 +61,7 @@ async fn converse(
             Some(state) => translated.params.set("requestState", state),
             None => drop(translated.params.remove("requestState")),
         }
-        let questions = asked.read::<RawObject>("inputRequests").ok().flatten().unwrap_or_default();
+        let questions = asked.object("inputRequests").unwrap_or_default();
         if questions.is_empty() {
             tokio::time::sleep(pause).await;
             pause = (2 * pause).min(PAUSE_MAX);
@@ -87,16 +86,16 @@ async fn converse(
 
 /// Puts one question to the client. Returns its answer, and the id of the page to which it was sent, if any.
 async fn ask(
-    question: &RawValue,
+    question: &RawJson,
     caller: &Caller,
     responder: &Responder,
-) -> Result<(Box<RawValue>, Option<String>), Failure> {
-    let members = RawObject::parse(question.get()).unwrap_or_default();
+) -> Result<(RawJson, Option<String>), Failure> {
+    let members = question.to_object().unwrap_or_default();
     let method = Method::from(&*members.text("method").unwrap_or_default());
     if method.client_capability().is_none() {
         return Err(Failure::invalid(format!("it asks for {:?}, which is no question", method.as_str())));
     }
-    let params = members.read::<RawObject>("params").ok().flatten().unwrap_or_default();
+    let params = members.object("params").unwrap_or_default();
     let mut question =
         Request { id: Id::from_number(0), method, params, meta: Meta::default(), param_headers: Vec::new() };
     may_ask(caller, responder.can_ask(), &question).map_err(|fault| {
@@ -107,7 +106,7 @@ async fn ask(
         question.params.set("elicitationId", raw(page));
     }
     let params = (!question.params.is_empty()).then(|| question.params.to_raw());
-    let answer = responder.ask(&question.method, params.as_deref()).await;
+    let answer = responder.ask(&question.method, params.as_ref()).await;
     match answer {
         Ok(answer) => Ok((answer, page)),
         Err(ServerRequestError::Refused(_)) if question.method == Method::CreateElicitation => {

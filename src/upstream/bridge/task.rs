@@ -4,9 +4,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use serde_json::value::RawValue;
-
-use crate::mcp::{Caller, Era, Method, RawObject, Request, Responder};
+use crate::mcp::{Caller, Era, Method, RawJson, RawObject, Request, Responder};
 use crate::upstream::client::McpClient;
 use crate::upstream::failure::Failure;
 use crate::upstream::permits::RequestPermit;
@@ -22,12 +20,12 @@ pub(super) async fn run(
     caller: &Caller,
     responder: &Responder,
     permit: RequestPermit,
-) -> Result<Box<RawValue>, Failure> {
+) -> Result<RawJson, Failure> {
     request.params.set("task", RawObject::new().to_raw());
     let created = client.call(&request, caller, responder, permit.clone()).await?;
-    let created = RawObject::parse(created.get()).ok();
-    let task = created.and_then(|created| created.read::<RawObject>("task").ok().flatten());
-    let id = task.and_then(|task| task.text("taskId"));
+    let created = created.to_object().ok();
+    let task = created.and_then(|created| created.object("task"));
+    let id = task.and_then(|task| task.text("taskId").map(String::from));
     let id = id.ok_or_else(|| Failure::invalid("it gave no task for a tool that runs only as one"))?;
     request.method = Method::TasksResult;
     request.params = RawObject::one("taskId", &id);

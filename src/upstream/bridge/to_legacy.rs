@@ -6,12 +6,11 @@
 use bytes::Bytes;
 use http::StatusCode;
 use serde_json::json;
-use serde_json::value::RawValue;
 use tokio_util::sync::CancellationToken;
 
 use crate::mcp::{
-    Caller, Era, INPUT_REQUIRED, LEGACY_LATEST, LogLevel, META_PREFIX, Method, RawObject, Request, RpcError,
-    SessionPort, code, raw,
+    Caller, Era, INPUT_REQUIRED, LEGACY_LATEST, LogLevel, META_PREFIX, Method, RawJson, RawObject, Request,
+    RpcError, SessionPort, code, raw,
 };
 use crate::random;
 use crate::upstream::catalog::CatalogStore;
@@ -22,7 +21,7 @@ use super::with_params;
 /// The request without what a session has told the upstream already.
 pub(super) fn request(request: &Request) -> Request {
     let mut params = request.params.clone();
-    let meta = params.get("_meta").and_then(|meta| RawObject::parse(meta.get()).ok());
+    let meta = params.object("_meta");
     let mut kept = RawObject::new();
     for (name, value) in meta.iter().flat_map(RawObject::iter) {
         if !name.starts_with(META_PREFIX) {
@@ -47,9 +46,9 @@ pub(super) fn needs_task(catalogs: &CatalogStore, request: &Request) -> bool {
     let catalog = catalogs.newest(Era::Legacy);
     let tool = catalog.tools.items.iter().find(|tool| *tool.key == *name);
     let Some(tool) = tool.filter(|tool| tool.raw.get().contains("taskSupport")) else { return false };
-    let members = RawObject::parse(tool.raw.get()).unwrap_or_default();
-    let execution = members.read::<RawObject>("execution").ok().flatten();
-    execution.and_then(|execution| execution.text("taskSupport")).is_some_and(|support| support == "required")
+    let members = tool.raw.to_object().unwrap_or_default();
+    let execution = members.object("execution");
+    execution.is_some_and(|execution| execution.text("taskSupport").as_deref() == Some("required"))
 }
 
 /// The client as the legacy era knows it, but without a session.
@@ -71,8 +70,8 @@ pub(in crate::upstream) fn refusal(caller: &Caller, question: &Request) -> Optio
 pub(super) fn outcome(
     request: &Request,
     caller: &Caller,
-    outcome: Result<Box<RawValue>, Failure>,
-) -> Result<Box<RawValue>, Failure> {
+    outcome: Result<RawJson, Failure>,
+) -> Result<RawJson, Failure> {
     outcome.or_else(|failure| match failure {
         Failure::Refused(error) if error.code == code::URL_ELICITATION_REQUIRED => {
             pages(&error).filter(|_| caller.capabilities.has_under("elicitation", "url")).ok_or_else(|| {
@@ -86,8 +85,8 @@ pub(super) fn outcome(
 }
 
 /// The pages in `error` as questions.
-fn pages(error: &RpcError) -> Option<Box<RawValue>> {
-    let data = RawObject::parse(error.data.as_ref()?.get()).ok()?;
+fn pages(error: &RpcError) -> Option<RawJson> {
+    let data = error.data.as_ref()?.to_object().ok()?;
     let pages: Vec<RawObject> = data.read("elicitations").ok()??;
     let questions = pages.into_iter().enumerate().map(|(number, mut params)| {
         params.remove("elicitationId");

@@ -2,9 +2,7 @@
 //!
 //! Each request there carries what a session holds.
 
-use serde_json::value::RawValue;
-
-use crate::mcp::{Caller, LogLevel, MODERN_LATEST, Method, RawObject, Request, RpcError, code, raw};
+use crate::mcp::{Caller, LogLevel, MODERN_LATEST, Method, RawJson, Request, RpcError, code, raw};
 use crate::upstream::client::handshake::ClientMeta;
 use crate::upstream::failure::Failure;
 
@@ -33,13 +31,13 @@ pub(super) fn request(request: &Request, caller: &Caller) -> Request {
         version: MODERN_LATEST.as_str(),
         capabilities: caller.capabilities.for_questions(),
         log_level: Some(log_level(caller)),
-        info: caller.client_info.as_deref(),
+        info: caller.client_info.as_ref(),
     });
-    let own = params.get("_meta").and_then(|meta| RawObject::parse(meta.get()).ok());
+    let own = params.object("_meta");
     let meta = match own {
         None => held,
         Some(mut own) => {
-            let held = RawObject::parse(held.get()).unwrap_or_default();
+            let held = held.to_object().unwrap_or_default();
             held.iter().for_each(|(name, value)| own.set(name, value.to_owned()));
             own.to_raw()
         }
@@ -49,8 +47,8 @@ pub(super) fn request(request: &Request, caller: &Caller) -> Request {
 }
 
 /// The result without members that the legacy era does not have.
-pub(super) fn result(result: Box<RawValue>) -> Box<RawValue> {
-    let Ok(mut members) = RawObject::parse(result.get()) else { return result };
+pub(super) fn result(result: RawJson) -> RawJson {
+    let Ok(mut members) = result.to_object() else { return result };
     MODERN_MEMBERS.iter().for_each(|member| drop(members.remove(member)));
     // Legacy clients take only an object here; the text beside it says the same.
     if members.get("structuredContent").is_some_and(|content| !content.get().starts_with('{')) {
@@ -64,8 +62,8 @@ pub(super) fn failure(request: &Request, failure: Failure) -> Failure {
     let Failure::Refused(error) = failure else { return failure };
     match error.code {
         code::CAPABILITY_MISSING => {
-            let data = error.data.as_deref().and_then(|data| RawObject::parse(data.get()).ok());
-            let needed = data.and_then(|data| data.read::<RawObject>("requiredCapabilities").ok().flatten());
+            let data = error.data.as_ref().and_then(|data| data.to_object().ok());
+            let needed = data.and_then(|data| data.object("requiredCapabilities"));
             let names: Vec<&str> =
                 needed.iter().flat_map(|needed| needed.iter().map(|(name, _)| name)).collect();
             let message =

@@ -9,10 +9,9 @@ use std::time::Duration;
 use futures_util::StreamExt;
 use futures_util::future::BoxFuture;
 use futures_util::stream::FuturesUnordered;
-use serde_json::value::RawValue;
 use tokio::time::Instant;
 
-use crate::mcp::{Item, ListKind, Method, RawObject, code};
+use crate::mcp::{Item, ListKind, Method, RawJson, RawObject, code};
 use crate::upstream::failure::Failure;
 use crate::upstream::options::UpstreamOptions;
 
@@ -30,7 +29,7 @@ const NOTES_MAX: usize = 16;
 const BESIDE_TOOLS: Duration = Duration::from_secs(2);
 
 /// Puts a request of our own to an upstream and waits for the result, in bounded time.
-type Ask<'a> = dyn Fn(Method, RawObject) -> BoxFuture<'a, Result<Box<RawValue>, Failure>> + Sync + 'a;
+type Ask<'a> = dyn Fn(Method, RawObject) -> BoxFuture<'a, Result<RawJson, Failure>> + Sync + 'a;
 
 /// Result of reading several lists: none waits long for another, and none takes another away.
 #[derive(Default)]
@@ -130,8 +129,8 @@ async fn collect_one(ask: &Ask<'_>, kind: ListKind) -> Result<(Vec<Item>, Vec<St
             Err(failure) => return Err(failure),
         };
         let invalid = |error: serde_json::Error| Failure::invalid(format!("{method}: {error}"));
-        let page = RawObject::parse(result.get()).map_err(invalid)?;
-        let entries: Vec<Box<RawValue>> = page.read(kind.member()).map_err(invalid)?.unwrap_or_default();
+        let page = result.to_object().map_err(invalid)?;
+        let entries: Vec<RawJson> = page.read(kind.member()).map_err(invalid)?.unwrap_or_default();
         for entry in &entries {
             match Item::check(kind, entry) {
                 Ok(item) if items.len() < ITEMS_MAX && keys.insert(item.key.clone()) => items.push(item),
@@ -175,7 +174,7 @@ mod tests {
         async fn collect(&self, offers: &str) -> Result<ListReading, Failure> {
             let ask = |method: Method, _| {
                 let answer = (self.answer)(self.asked.fetch_add(1, Ordering::Relaxed), &method);
-                async { answer.map(|json| RawValue::from_string(json).unwrap()) }.boxed()
+                async { answer.map(|json| RawJson::parse(json).unwrap()) }.boxed()
             };
             let description =
                 ServerDescription { offers: RawObject::parse(offers).unwrap(), instructions: None };

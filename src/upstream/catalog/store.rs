@@ -6,10 +6,11 @@
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU8, Ordering};
 
-use serde_json::value::RawValue;
 use tokio::sync::watch;
 
-use crate::mcp::{Catalog, Era, Item, List, ListKind, RawObject, ServerCapabilities, TASKS_EXTENSION};
+use crate::mcp::{
+    Catalog, Era, Item, List, ListKind, RawJson, RawObject, ServerCapabilities, TASKS_EXTENSION,
+};
 use crate::upstream::failure::Failure;
 
 /// The four kinds, in the order of [`Lists`].
@@ -30,11 +31,11 @@ pub(in crate::upstream) struct ServerDescription {
 
 impl ServerDescription {
     /// Reads the result of `initialize` or `server/discover`.
-    pub(in crate::upstream) fn read(result: &RawValue) -> Result<ServerDescription, Failure> {
+    pub(in crate::upstream) fn read(result: &RawJson) -> Result<ServerDescription, Failure> {
         let invalid = |error: serde_json::Error| Failure::invalid(format!("capabilities: {error}"));
-        let members = RawObject::parse(result.get()).map_err(invalid)?;
+        let members = result.to_object().map_err(invalid)?;
         let offers = match members.get("capabilities") {
-            Some(value) => RawObject::parse(value.get()).map_err(invalid)?,
+            Some(value) => value.to_object().map_err(invalid)?,
             None => RawObject::new(),
         };
         Ok(ServerDescription { offers, instructions: members.text("instructions").map(Arc::from) })
@@ -161,7 +162,7 @@ mod tests {
     use super::*;
 
     fn item(json: &str) -> Item {
-        Item::read(ListKind::Tools, &RawValue::from_string(json.to_owned()).unwrap()).unwrap()
+        Item::read(ListKind::Tools, &RawJson::parse(json.to_owned()).unwrap()).unwrap()
     }
 
     #[test]

@@ -8,11 +8,10 @@ use bytes::Bytes;
 use erlmcp_metrics::OTHER;
 use futures_util::{FutureExt, StreamExt};
 use http::StatusCode;
-use serde_json::value::RawValue;
 
 use crate::mcp::{
-    Caller, Era, Id, Message, Method, Notification, RawObject, Request, Responder, Response, encode_request,
-    raw,
+    Caller, Era, Id, Message, Method, Notification, RawJson, RawObject, Request, Responder, Response,
+    encode_call, raw,
 };
 use crate::upstream::failure::Failure;
 use crate::upstream::permits::RequestPermit;
@@ -44,7 +43,7 @@ impl McpClient {
         caller: &Caller,
         responder: &Responder,
         permit: RequestPermit,
-    ) -> Result<Box<RawValue>, Failure> {
+    ) -> Result<RawJson, Failure> {
         let traced = self.traced(request);
         let request = traced.as_ref().unwrap_or(request);
         let outcome = self.carry(request, caller, responder, permit).await;
@@ -182,7 +181,7 @@ impl McpClient {
         method: Method,
         params: RawObject,
         within: Duration,
-    ) -> Result<Box<RawValue>, Failure> {
+    ) -> Result<RawJson, Failure> {
         let asked = self.ask_on(era, method, params, false);
         tokio::time::timeout(within, asked).await.unwrap_or(Err(Failure::Late(within)))
     }
@@ -253,7 +252,7 @@ impl McpClient {
             }
             Ok(Message::Request(question)) if question.method != Method::Ping => {
                 self.requests().elicitations.asked(&question, owner);
-                Own::ForClient(Inbound::Request(question, self.questions.token()))
+                Own::ForClient(Inbound::Request(Box::new(question), self.questions.token()))
             }
             Ok(Message::Notification(notification)) => {
                 self.take_own_notification(notification, request, pending)
@@ -325,12 +324,8 @@ enum Own {
 
 /// `request` under our id, with our token instead of the client's.
 fn encoded(id: u64, request: &Request) -> Bytes {
-    let params = &request.params;
-    let params = match request.meta.progress_token {
-        Some(_) => Some(retokened(params, &raw(&id))),
-        None => (!params.is_empty()).then(|| params.to_raw()),
-    };
-    encode_request(&Id::from_number(id), &request.method, params.as_deref())
+    let retokened = request.meta.progress_token.as_ref().map(|_| retokened(&request.params, raw(&id)));
+    encode_call(&Id::from_number(id), &request.method, retokened.as_ref().unwrap_or(&request.params))
 }
 
 /// Whether this is the answer to our request `id`, on its own stream.

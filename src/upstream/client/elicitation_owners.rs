@@ -25,7 +25,7 @@ impl ElicitationOwners {
     /// A question is sent to `owner`.
     pub(super) fn asked(&self, question: &Request, owner: &RequestOwner) {
         if question.method == Method::CreateElicitation {
-            self.remember(question.params.text("elicitationId"), owner);
+            self.remember(question.params.text("elicitationId").map(String::from), owner);
         }
     }
 
@@ -34,9 +34,9 @@ impl ElicitationOwners {
         if error.code != code::URL_ELICITATION_REQUIRED {
             return;
         }
-        let data = error.data.as_ref().and_then(|data| RawObject::parse(data.get()).ok()).unwrap_or_default();
+        let data = error.data.as_ref().and_then(|data| data.to_object().ok()).unwrap_or_default();
         for page in data.read::<Vec<RawObject>>("elicitations").ok().flatten().unwrap_or_default() {
-            self.remember(page.text("elicitationId"), owner);
+            self.remember(page.text("elicitationId").map(String::from), owner);
         }
     }
 

@@ -14,13 +14,12 @@ use std::time::Duration;
 use bytes::Bytes;
 use futures_util::StreamExt;
 use futures_util::stream::FuturesUnordered;
-use serde_json::value::RawValue;
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::task_tracker::TaskTrackerToken;
 
 use crate::mcp::{
-    Caller, Era, Id, LogLevel, Method, Question, RawObject, Request, Responder, RpcError, ServerRequestError,
-    code, encode_error, encode_result,
+    Caller, Era, Id, LogLevel, Meta, Method, Question, RawJson, RawObject, Request, Responder, RpcError,
+    ServerRequestError, code, encode_error, encode_result,
 };
 use crate::upstream::bridge;
 use crate::upstream::failure::Failure;
@@ -45,12 +44,26 @@ pub(super) enum Inbound {
         params: RawObject,
     },
     /// A question to the client, which counts as open.
-    Request(Request, TaskTrackerToken),
+    Request(Box<Request>, TaskTrackerToken),
     /// The upstream has cancelled its question.
     RequestCancelled(Id),
 }
 
 impl Inbound {
+    /// A copy that keeps no more in memory than its [weight](Inbound::weight).
+    pub(super) fn detached(self) -> Inbound {
+        match self {
+            Inbound::Notification { method, params } => {
+                Inbound::Notification { method, params: params.detached() }
+            }
+            Inbound::Request(request, open) => {
+                let params = request.params.detached();
+                Inbound::Request(Box::new(Request { params, meta: Meta::default(), ..*request }), open)
+            }
+            Inbound::RequestCancelled(_) => self,
+        }
+    }
+
     /// Bytes of its params.
     pub(super) fn weight(&self) -> usize {
         let params = match self {
@@ -123,7 +136,7 @@ impl<'a> Forwarder<'a> {
                     Err(Failure::Refused(fault))
                 }
                 None => {
-                    self.ask(question, open);
+                    self.ask(*question, open);
                     Ok(())
                 }
             },
@@ -161,7 +174,7 @@ impl<'a> Forwarder<'a> {
         self.tasks.get_or_insert_default().push(Box::pin(async move {
             let _open = open;
             let answer = if is_own {
-                match responder.put(&method, params.as_deref()).await {
+                match responder.put(&method, params.as_ref()).await {
                     Ok(question) => {
                         client.await_answer(id.clone(), question, cancelled);
                         return id;
@@ -170,7 +183,7 @@ impl<'a> Forwarder<'a> {
                 }
             } else {
                 tokio::select! {
-                    answer = responder.ask(&method, params.as_deref()) => answer,
+                    answer = responder.ask(&method, params.as_ref()) => answer,
                     () = cancelled.cancelled() => return id,
                 }
             };
@@ -182,7 +195,7 @@ impl<'a> Forwarder<'a> {
 
 impl McpClient {
     /// Method and params of a question as `caller` gets it.
-    pub(super) fn question(&self, caller: &Caller, request: Request) -> (Method, Option<Box<RawValue>>) {
+    pub(super) fn question(&self, caller: &Caller, request: Request) -> (Method, Option<RawJson>) {
         let params = self.state.shown(caller, &request.method, request.params);
         let params = question_tokens::shown(self.state.name(), params);
         (request.method, (!params.is_empty()).then(|| params.to_raw()))
@@ -204,7 +217,7 @@ impl McpClient {
     }
 }
 
-fn encode_answer(id: &Id, answer: Result<Box<RawValue>, ServerRequestError>) -> Bytes {
+fn encode_answer(id: &Id, answer: Result<RawJson, ServerRequestError>) -> Bytes {
     match answer {
         Ok(result) => encode_result(id, &result),
         Err(ServerRequestError::Refused(error)) => {

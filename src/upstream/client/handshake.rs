@@ -6,11 +6,10 @@ use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use serde::Serialize;
-use serde_json::value::RawValue;
 
 use crate::mcp::{
-    Caller, Era, Id, LEGACY_LATEST, ListKind, LogLevel, MODERN_LATEST, Meta, Method, RawObject, Request,
-    Version, encode_notification, raw,
+    Caller, Era, Id, LEGACY_LATEST, ListKind, LogLevel, MODERN_LATEST, Meta, Method, RawJson, RawObject,
+    Request, Version, encode_notification, raw,
 };
 
 use crate::upstream::catalog::ServerDescription;
@@ -61,7 +60,7 @@ impl McpClient {
 }
 
 /// Our own name towards upstreams.
-fn client_info() -> Box<RawValue> {
+fn client_info() -> RawJson {
     raw(&serde_json::json!({ "name": "erlmcp-node", "version": env!("CARGO_PKG_VERSION") }))
 }
 
@@ -81,11 +80,11 @@ pub(in crate::upstream) fn initialize_for_node(asks: bool, has_roots: bool) -> R
 
 /// Params of `initialize` as this client sent them to us.
 pub(in crate::upstream) fn initialize_for(caller: &Caller) -> RawObject {
-    let info = caller.client_info.as_ref().map_or_else(client_info, |info| (**info).to_owned());
+    let info = caller.client_info.clone().unwrap_or_else(client_info);
     initialize(caller.version.as_str(), caller.capabilities.to_raw(), info)
 }
 
-fn initialize(version: &str, capabilities: Box<RawValue>, info: Box<RawValue>) -> RawObject {
+fn initialize(version: &str, capabilities: RawJson, info: RawJson) -> RawObject {
     let mut params = RawObject::new();
     params.set("protocolVersion", raw(version));
     params.set("capabilities", capabilities);
@@ -97,8 +96,8 @@ fn initialize(version: &str, capabilities: Box<RawValue>, info: Box<RawValue>) -
 ///
 /// # Errors
 /// The error in the result.
-fn read_initialized(result: &RawValue) -> Result<(ServerDescription, Version), Failure> {
-    let members = RawObject::parse(result.get());
+fn read_initialized(result: &RawJson) -> Result<(ServerDescription, Version), Failure> {
+    let members = result.to_object();
     let members = members.map_err(|error| Failure::invalid(format!("initialize: {error}")))?;
     let text = members.text("protocolVersion").unwrap_or_default();
     let version = Version::known(&text).filter(|version| version.era() == Era::Legacy);
@@ -113,7 +112,7 @@ pub(in crate::upstream) struct ClientMeta<'a> {
     #[serde(rename = "io.modelcontextprotocol/protocolVersion")]
     pub(in crate::upstream) version: &'a str,
     #[serde(rename = "io.modelcontextprotocol/clientInfo", skip_serializing_if = "Option::is_none")]
-    pub(in crate::upstream) info: Option<&'a RawValue>,
+    pub(in crate::upstream) info: Option<&'a RawJson>,
     #[serde(rename = "io.modelcontextprotocol/clientCapabilities")]
     pub(in crate::upstream) capabilities: RawObject,
     #[serde(rename = "io.modelcontextprotocol/logLevel", skip_serializing_if = "Option::is_none")]
@@ -131,7 +130,7 @@ pub(super) fn own_request(era: Era, method: Method, mut params: RawObject) -> Re
             log_level: None,
         };
         params.set("_meta", raw(&own));
-        meta.protocol_version = Some(MODERN_LATEST.as_str().to_owned());
+        meta.protocol_version = Some(MODERN_LATEST.as_str().into());
     }
     Request { id: Id::from_number(0), method, params, meta, param_headers: Vec::new() }
 }
@@ -140,9 +139,9 @@ pub(super) fn own_request(era: Era, method: Method, mut params: RawObject) -> Re
 ///
 /// # Errors
 /// The error in the result, or that it supports none of our modern revisions.
-fn read_discovered(result: &RawValue) -> Result<ServerDescription, Failure> {
+fn read_discovered(result: &RawJson) -> Result<ServerDescription, Failure> {
     let invalid = |why: String| Failure::invalid(format!("server/discover: {why}"));
-    let members = RawObject::parse(result.get()).map_err(|error| invalid(error.to_string()))?;
+    let members = result.to_object().map_err(|error| invalid(error.to_string()))?;
     let versions = members.read::<Vec<String>>("supportedVersions");
     let versions =
         versions.map_err(|error| invalid(format!("supportedVersions: {error}")))?.unwrap_or_default();
@@ -160,8 +159,7 @@ pub(in crate::upstream) fn listen_params(
 ) -> Option<RawObject> {
     let mut filter = RawObject::new();
     for kind in ListKind::ALL {
-        let member =
-            description.offers.get(kind.capability()).and_then(|value| RawObject::parse(value.get()).ok());
+        let member = description.offers.get(kind.capability()).and_then(|value| value.to_object().ok());
         if member.and_then(|member| member.read("listChanged").ok().flatten()) == Some(true) {
             filter.set(kind.filter(), raw(&true));
         }

@@ -5,10 +5,10 @@
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 
-use serde_json::value::RawValue;
 use tokio::sync::mpsc;
 
 use super::forwarder::Inbound;
+use crate::mcp::RawJson;
 
 /// Messages that may wait for one running request.
 const INBOX_MAX: usize = 1_024;
@@ -21,7 +21,7 @@ pub(super) struct InboxSender {
     sender: mpsc::Sender<Inbound>,
     waiting_bytes: Arc<AtomicUsize>,
     /// The client's progress token.
-    pub(super) token: Option<Box<RawValue>>,
+    pub(super) token: Option<RawJson>,
 }
 
 /// Takes messages out.
@@ -31,7 +31,7 @@ pub(super) struct Inbox {
 }
 
 /// An empty inbox for a request with the client's progress token `token`.
-pub(super) fn inbox(token: Option<Box<RawValue>>) -> (InboxSender, Inbox) {
+pub(super) fn inbox(token: Option<RawJson>) -> (InboxSender, Inbox) {
     let (sender, receiver) = mpsc::channel(INBOX_MAX);
     let waiting_bytes = Arc::new(AtomicUsize::new(0));
     (InboxSender { sender, waiting_bytes: waiting_bytes.clone(), token }, Inbox { receiver, waiting_bytes })
@@ -43,7 +43,7 @@ impl InboxSender {
         let bytes = inbound.weight();
         let before = self.waiting_bytes.fetch_add(bytes, Ordering::Relaxed);
         let fits = before == 0 || before + bytes <= INBOX_BYTES_MAX;
-        let put = fits && self.sender.try_send(inbound).is_ok();
+        let put = fits && self.sender.try_send(inbound.detached()).is_ok();
         if !put {
             self.waiting_bytes.fetch_sub(bytes, Ordering::Relaxed);
         }

@@ -1,9 +1,8 @@
 //! Our own ids and progress tokens: numbers that replace those of the client.
 
 use bytes::Bytes;
-use serde_json::value::RawValue;
 
-use crate::mcp::{Id, RawObject, raw};
+use crate::mcp::{Id, RawJson, RawObject, raw, split_batch};
 use crate::telemetry::TraceHeaders;
 
 /// The number that `id` is, if we can have minted it. Some servers send numbers back as text or with a
@@ -37,26 +36,25 @@ pub(super) fn without_nan(message: &[u8]) -> Option<Vec<u8>> {
 pub(super) fn batch(bytes: Bytes) -> impl Iterator<Item = Bytes> {
     let mut all = Vec::new();
     if bytes.trim_ascii_start().starts_with(b"[") {
-        let raw = serde_json::from_slice::<Vec<&RawValue>>(&bytes).unwrap_or_default();
-        all = raw.into_iter().map(|one| Bytes::copy_from_slice(one.get().as_bytes())).collect();
+        all = split_batch(bytes.clone()).unwrap_or_default();
     }
     let alone = all.is_empty().then_some(bytes);
     alone.into_iter().chain(all)
 }
 
 /// The params with our token instead of the client's in `_meta.progressToken`.
-pub(super) fn retokened(params: &RawObject, token: &RawValue) -> Box<RawValue> {
-    let meta = params.get("_meta").map(|meta| RawObject::parse(meta.get()));
-    let Some(Ok(mut meta)) = meta else { return params.to_raw() };
+pub(super) fn retokened(params: &RawObject, token: RawJson) -> RawObject {
     let mut params = params.clone();
-    meta.set("progressToken", token.to_owned());
-    params.set("_meta", meta.to_raw());
-    params.to_raw()
+    if let Some(mut meta) = params.object("_meta") {
+        meta.set("progressToken", token);
+        params.set("_meta", meta.to_raw());
+    }
+    params
 }
 
 /// `params` with the place of this node in the trace.
 pub(super) fn with_trace(params: &RawObject, trace: TraceHeaders) -> RawObject {
-    let mut meta = params.read::<RawObject>("_meta").ok().flatten().unwrap_or_default();
+    let mut meta = params.object("_meta").unwrap_or_default();
     meta.set("traceparent", raw(&trace.traceparent));
     match trace.tracestate {
         Some(state) => meta.set("tracestate", raw(&state)),
@@ -78,7 +76,7 @@ pub(super) fn head_id(head: &[u8]) -> Option<Id> {
         match key {
             "\"method\"" => return None,
             "\"id\"" => {
-                return RawValue::from_string(value.to_owned()).ok().and_then(|raw| Id::from_raw(&raw));
+                return RawJson::parse(value.to_owned()).ok().and_then(|raw| Id::from_raw(&raw));
             }
             _ => rest = after.trim_start().strip_prefix(',')?,
         }
@@ -128,7 +126,7 @@ mod tests {
     #[test]
     fn only_the_progress_token_is_replaced() {
         let params = r#"{"a":1.0,"_meta":{"x":1e5,"progressToken":"mine","y":[ ]}}"#;
-        let params = retokened(&RawObject::parse(params).unwrap(), &crate::mcp::raw(&9));
+        let params = retokened(&RawObject::parse(params).unwrap(), raw(&9)).to_raw();
         assert_eq!(params.get(), r#"{"a":1.0,"_meta":{"x":1e5,"progressToken":9,"y":[ ]}}"#);
     }
 }

@@ -5,10 +5,9 @@
 
 use std::time::Duration;
 
-use serde_json::value::RawValue;
 use tokio::time::Instant;
 
-use crate::mcp::{RELATED_TASK, RawObject, created_task, may_name_task};
+use crate::mcp::{RELATED_TASK, RawJson, RawObject, created_task, may_name_task};
 
 use super::request_table::RequestOwner;
 
@@ -38,7 +37,7 @@ struct OpenTask {
 
 impl OpenTasks {
     /// The result of a request of `owner`. Returns the owner of a task for which there is no room.
-    pub(super) fn answered(&mut self, owner: &RequestOwner, result: &RawValue) -> Option<RequestOwner> {
+    pub(super) fn answered(&mut self, owner: &RequestOwner, result: &RawJson) -> Option<RequestOwner> {
         match word_of(result)? {
             TaskEvent::Begun(..) if self.0.len() >= AT_WORK_MAX => return Some(owner.clone()),
             TaskEvent::Begun(id, kept) => {
@@ -52,7 +51,7 @@ impl OpenTasks {
 
     /// A notification about a task.
     pub(super) fn notified(&mut self, task: &RawObject) {
-        if let Some(id) = task.text("taskId").filter(|_| is_over(task)) {
+        if let Some(id) = task.text("taskId").map(String::from).filter(|_| is_over(task)) {
             self.end(&id);
         }
     }
@@ -77,23 +76,23 @@ fn is_over(task: &RawObject) -> bool {
     matches!(task.text("status").as_deref(), Some("completed" | "failed" | "cancelled"))
 }
 
-fn word_of(result: &RawValue) -> Option<TaskEvent> {
+fn word_of(result: &RawJson) -> Option<TaskEvent> {
     if !may_name_task(result) {
         return None;
     }
-    let result = RawObject::parse(result.get()).ok()?;
+    let result = result.to_object().ok()?;
     if let Some(task) = created_task(&result) {
-        let id = task.text("taskId")?;
+        let id = task.text("taskId").map(String::from)?;
         let ttl = |key| task.read::<u64>(key).ok().flatten();
         let kept = ttl("ttl").or_else(|| ttl("ttlMs")).map_or(KEPT_MAX, Duration::from_millis).min(KEPT_MAX);
         return Some(if is_over(&task) { TaskEvent::Over(id) } else { TaskEvent::Begun(id, kept) });
     }
     if is_over(&result) {
-        return result.text("taskId").map(TaskEvent::Over);
+        return result.text("taskId").map(String::from).map(TaskEvent::Over);
     }
     // The result of a task can be fetched only after its end.
-    let related = result.read::<RawObject>("_meta").ok()??.read::<RawObject>(RELATED_TASK).ok()??;
-    related.text("taskId").map(TaskEvent::Over)
+    let related = result.object("_meta")?.object(RELATED_TASK)?;
+    related.text("taskId").map(String::from).map(TaskEvent::Over)
 }
 
 #[cfg(test)]

@@ -3,9 +3,7 @@
 //! Upstreams use small numbers, so two of them may have the same. A client reports its progress on a question
 //! under the token `<upstream>/<token>`, which leads back to the upstream that asked.
 
-use serde_json::value::RawValue;
-
-use crate::mcp::{Notification, RawObject, raw};
+use crate::mcp::{Notification, RawJson, RawObject, raw};
 
 /// `params` of a question of `upstream`, with its token for the client.
 pub(super) fn shown(upstream: &str, mut params: RawObject) -> RawObject {
@@ -21,7 +19,7 @@ pub(super) fn shown(upstream: &str, mut params: RawObject) -> RawObject {
 /// The notification of a client's progress with the token of `upstream`; `None` if another one asked.
 pub(in crate::upstream) fn own(upstream: &str, progress: &Notification) -> Option<Notification> {
     let token = progress.params.text("progressToken")?;
-    let own = RawValue::from_string(token.strip_prefix(upstream)?.strip_prefix('/')?.to_owned()).ok()?;
+    let own = RawJson::parse(token.strip_prefix(upstream)?.strip_prefix('/')?.to_owned()).ok()?;
     let mut notification = progress.clone();
     notification.params.set("progressToken", own);
     Some(notification)

@@ -9,10 +9,9 @@ use std::collections::HashMap;
 use std::sync::Arc;
 
 use parking_lot::Mutex;
-use serde_json::value::RawValue;
 use tokio::sync::oneshot;
 
-use crate::mcp::{Caller, Id, RawObject, SessionPort};
+use crate::mcp::{Caller, Id, RawJson, RawObject, SessionPort};
 use crate::upstream::failure::Failure;
 use crate::upstream::permits::RequestPermit;
 
@@ -21,7 +20,7 @@ use super::inbox::InboxSender;
 use super::open_tasks::OpenTasks;
 
 /// Answer to a request: its result, or the reason why there is none.
-pub(in crate::upstream) type Outcome = Result<Box<RawValue>, Failure>;
+pub(in crate::upstream) type Outcome = Result<RawJson, Failure>;
 /// The caller that waits for an answer.
 type Waiter = oneshot::Sender<Outcome>;
 
@@ -142,7 +141,7 @@ impl RequestTable {
 
     /// The peer answers `id` with `result`, which may be a task: before [`RequestTable::take`], so that its
     /// owner is known throughout.
-    pub(super) fn answered(&self, id: u64, result: &RawValue) {
+    pub(super) fn answered(&self, id: u64, result: &RawJson) {
         let mut open = self.open.lock();
         let Some(owner) = open.calls.get(&id).map(|call| call.owner.clone()) else { return };
         if let Some(owner) = open.at_work.answered(&owner, result) {

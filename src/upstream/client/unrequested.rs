@@ -40,7 +40,7 @@ impl McpClient {
         match self.requests().attribution() {
             Attribution::Client(owner, inbox) => {
                 self.requests().elicitations.asked(&question, &owner);
-                match inbox.put(Inbound::Request(question.clone(), self.questions.token())) {
+                match inbox.put(Inbound::Request(Box::new(question.clone()), self.questions.token())) {
                     true => None,
                     false if is_of_session => self.ask_session(question),
                     false => Some("the client does not read its messages".to_owned()),
@@ -73,7 +73,7 @@ impl McpClient {
         match Question::new(asks?) {
             Ok(question) => {
                 let (method, params) = self.question(caller, request);
-                session.push(question.encoded(&method, params.as_deref()));
+                session.push(question.encoded(&method, params.as_ref()));
                 self.await_answer(id, question, session.ended());
                 None
             }

@@ -6,9 +6,8 @@ use std::collections::HashMap;
 use data_encoding::BASE64;
 use http::{HeaderMap, HeaderName, HeaderValue};
 use serde_json::Value;
-use serde_json::value::RawValue;
 
-use crate::mcp::{Item, MODERN_LATEST, Method, RawObject, Request};
+use crate::mcp::{Item, MODERN_LATEST, Method, RawJson, Request};
 use crate::telemetry::OpenSpan;
 
 /// Deepest nesting of an input schema that is searched for annotations.
@@ -23,7 +22,7 @@ pub(super) fn annotations(tools: &[Item]) -> HashMap<String, Annotated> {
         if !tool.raw.get().contains("x-mcp-header") {
             return None;
         }
-        let schema: Value = RawObject::parse(tool.raw.get()).ok()?.read("inputSchema").ok()??;
+        let schema: Value = tool.raw.to_object().ok()?.read("inputSchema").ok()??;
         let mut found = Annotated::new();
         search(&schema, &mut Vec::new(), &mut found);
         (!found.is_empty()).then(|| (tool.key.to_string(), found))
@@ -94,10 +93,10 @@ pub(super) fn trace(request: &Request) -> HeaderMap {
 }
 
 /// The scalar at `path` as text: a string's content, else its JSON.
-fn scalar_at(arguments: &RawValue, path: &[String]) -> Option<String> {
+fn scalar_at(arguments: &RawJson, path: &[String]) -> Option<String> {
     let mut value = arguments.to_owned();
     for key in path {
-        value = RawObject::parse(value.get()).ok()?.get(key)?.to_owned();
+        value = value.to_object().ok()?.get(key)?.to_owned();
     }
     let text = value.get();
     match text.bytes().next()? {
@@ -125,7 +124,7 @@ mod tests {
 
     fn request(params: &str) -> Request {
         let text = format!(r#"{{"jsonrpc":"2.0","id":1,"method":"tools/call","params":{params}}}"#);
-        match parse(text.as_bytes()).unwrap() {
+        match parse(text.to_owned()).unwrap() {
             Message::Request(request) => request,
             _ => panic!("no request"),
         }
@@ -135,7 +134,7 @@ mod tests {
     fn annotated_parameters_become_headers_and_others_do_not() {
         let tool = r#"{"name":"t","inputSchema":{"properties":{"region":{"x-mcp-header":"Region"},
             "in":{"properties":{"deep":{"x-mcp-header":"Deep"},"no":{"x-mcp-header":"No"}}},"plain":{}}}}"#;
-        let tool = Item::read(ListKind::Tools, &RawValue::from_string(tool.into()).unwrap()).unwrap();
+        let tool = Item::read(ListKind::Tools, &RawJson::parse(tool).unwrap()).unwrap();
         let annotated = annotations(&[tool]);
         let request = request(
             r#"{"name":"t","arguments":{"region":"ü","p":"x","in":{"deep":123456789012,"no":null}}}"#,

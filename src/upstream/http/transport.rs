@@ -226,7 +226,7 @@ impl HttpSession {
 
 /// Whether `body` is the JSON-RPC answer to the request `sent`.
 fn answers(body: &[u8], sent: &[u8]) -> bool {
-    let id = |bytes| match parse(bytes) {
+    let id = |bytes| match parse(Bytes::copy_from_slice(bytes)) {
         Ok(Message::Response(response)) => response.id,
         Ok(Message::Request(request)) => Some(request.id),
         _ => None,
@@ -261,7 +261,7 @@ impl HttpTransport {
     fn modern(&self, message: Bytes, request: &Request) -> ResumableResponse {
         let annotated = (request.method == Method::ToolsCall).then(|| self.annotated());
         let name = request.params.text("name").unwrap_or_default();
-        let mut headers = headers::modern(request, annotated.as_ref().and_then(|tools| tools.get(&name)));
+        let mut headers = headers::modern(request, annotated.as_ref().and_then(|tools| tools.get(&*name)));
         headers.extend(headers::trace(request));
         let endpoint = self.endpoint.clone();
         ResumableResponse::new(Box::pin(async move { endpoint.post(headers, message).await }))

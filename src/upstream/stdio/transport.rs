@@ -214,7 +214,7 @@ mod tests {
         let (stderr, step) = ((Arc::default(), Mutex::new(None)), Duration::ZERO);
         let transport = StdioTransport { pid, outbox, closed, process, stderr, step };
         let message = Bytes::from_static(br#"{"jsonrpc":"2.0","id":1,"method":"ping"}"#);
-        let Ok(Message::Request(request)) = parse(&message) else { panic!("no request") };
+        let Ok(Message::Request(request)) = parse(message.clone()) else { panic!("no request") };
         drop(transport.request(message.clone(), &request, Era::Legacy));
         assert!(queue.try_recv().is_err());
         let mut replies = transport.request(message, &request, Era::Legacy);

@@ -115,7 +115,7 @@ impl Person {
                         let message: Value = serde_json::from_slice(&bytes).unwrap();
                         if let (Some(id), Some(asks)) = (message.get("id"), &asks) {
                             let answer = json!({"jsonrpc": "2.0", "id": id, "result": accept}).to_string();
-                            let Ok(Message::Response(answer)) = parse(answer.as_bytes()) else { panic!() };
+                            let Ok(Message::Response(answer)) = parse(answer) else { panic!() };
                             asks.answer(answer);
                         }
                         heard.send_modify(|all| all.push(message));
