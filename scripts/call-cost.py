@@ -105,7 +105,7 @@ def speed(options):
         through = {program: start(node(program, far)) for program in options.node}
         servers = {"direct": far, "http": start(floor(options, "http")), **through}
         servers["proxy"] = start(floor(options, "proxy", "--to", f"127.0.0.1:{far.port}"))
-        servers |= {(program, "own"): server._replace(tool="echo") for program, server in through.items()}
+        servers |= {(program, "own"): start(node(program)) for program in options.node}
         full = in_turns(options, servers)
         half_rate = int(full[options.node[0]][0] / 2)
         half = in_turns(options, through, "--rate", half_rate)
@@ -167,7 +167,7 @@ def table(options):
             def counted(*tool):
                 """Calls and output of a short and of a long run. Their difference leaves out the start."""
                 for seconds in (1, 4):
-                    with node(program, far, ["valgrind", *tool]) as near:
+                    with node(program, far, ["valgrind", "--fair-sched=yes", *tool]) as near:
                         calls = load(options, near, seconds=seconds)["requests"]
                     yield calls, out.read_text(errors="replace")
 

@@ -6,7 +6,7 @@
 use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;
 
-use http::{Extensions, HeaderMap};
+use http::HeaderMap;
 use ipnet::IpNet;
 
 /// The header in which proxies report their clients.
@@ -16,14 +16,6 @@ const FORWARDED: &str = "x-forwarded-for";
 /// stored as one, even if it arrived on an IPv6 socket.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub struct ClientAddress(pub IpAddr);
-
-impl ClientAddress {
-    /// The client's address, as the listener stored it with the request. 0.0.0.0 if it stored none.
-    #[must_use]
-    pub fn of(known: &Extensions) -> IpAddr {
-        known.get().map_or(IpAddr::from([0; 4]), |client: &ClientAddress| client.0)
-    }
-}
 
 /// Represents all addresses of one client: the owner of an IPv6 address usually has the whole /64.
 pub(crate) fn address_block(address: IpAddr) -> IpAddr {

@@ -11,9 +11,11 @@ pub mod clock;
 pub mod config;
 pub mod drain;
 pub mod memory;
+pub mod queue;
 pub mod random;
 pub mod refusal;
 pub mod telemetry;
+pub mod timer;
 
 pub mod api;
 pub mod host_check;

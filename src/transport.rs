@@ -6,8 +6,10 @@ mod answer_form;
 mod body;
 mod body_budget;
 mod conversation;
+mod event_stream;
 mod http;
 mod lines;
+mod link;
 mod proxy_header;
 mod service;
 mod sse;
@@ -17,5 +19,5 @@ mod tcp;
 mod websocket;
 
 pub use http::HttpProtocol;
-pub use service::{HttpService, Principal};
+pub use service::HttpService;
 pub use tcp::LineProtocol;

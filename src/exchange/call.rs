@@ -3,8 +3,9 @@
 //! The call runs only while [`PendingCall::next`] is awaited. Dropping it cancels the request.
 
 use std::any::Any;
-use std::future::Future;
-use std::pin::Pin;
+use std::future::poll_fn;
+use std::pin::{Pin, pin};
+use std::task::Poll;
 
 use tokio_util::sync::CancellationToken;
 
@@ -29,8 +30,6 @@ pub(super) struct PendingCall {
     frames: Outbox,
     log_level: Option<LogLevel>,
     outcome: Option<EncodedResponse>,
-    /// No more messages can arrive.
-    is_silent: bool,
     /// Whether the answer is always a stream.
     is_listening: bool,
     _held: Option<Box<dyn Any + Send>>,
@@ -50,7 +49,6 @@ impl PendingCall {
             frames,
             log_level,
             outcome: None,
-            is_silent: false,
             is_listening: false,
             _held: None,
             _cancel: cancelled.drop_guard(),
@@ -76,21 +74,23 @@ impl PendingCall {
     /// The next message. Dropping the future loses nothing.
     pub(super) async fn next(&mut self) -> StreamItem {
         loop {
-            let frame = match &self.outcome {
-                Some(_) => self.frames.try_recv(),
-                None => tokio::select! {
-                    biased;
-                    frame = self.frames.recv(), if !self.is_silent => {
-                        self.is_silent = frame.is_none();
-                        frame
-                    }
-                    outcome = &mut self.work => {
-                        self.outcome = Some(outcome);
-                        continue;
-                    }
-                },
-            };
-            match frame {
+            // The queue is awaited last, so that the end of the call does not wake this task once more.
+            let frame = poll_fn(|cx| {
+                if let Some(frame) = self.frames.try_recv() {
+                    return Poll::Ready(Some(frame));
+                }
+                if self.outcome.is_none()
+                    && let Poll::Ready(outcome) = self.work.as_mut().poll(cx)
+                {
+                    self.outcome = Some(outcome);
+                }
+                match pin!(self.frames.recv()).poll(cx) {
+                    Poll::Ready(Some(frame)) => Poll::Ready(Some(frame)),
+                    _ if self.outcome.is_some() => Poll::Ready(None),
+                    _ => Poll::Pending,
+                }
+            });
+            match frame.await {
                 Some(Outbound::Message(message)) if !passes(&message, self.log_level) => {}
                 Some(frame) => return StreamItem::Message(frame),
                 None => {

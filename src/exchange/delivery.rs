@@ -17,6 +17,7 @@ use tokio_util::sync::CancellationToken;
 use super::{EncodedResponse, Exchange, MessageOrigin, PendingCall, Rejected, StreamItem};
 use crate::mcp::{Id, Outbound, RpcError, Version};
 use crate::session::{EventId, LoggedEvent, OWN_STREAM, Reader, Session};
+use crate::timer::Deadline;
 
 /// The first revision whose clients accept an event without data as a starting point.
 const PRIMED_SINCE: &str = "2025-11-25";
@@ -215,9 +216,8 @@ impl Events {
     /// [`Events::next`], and a legacy client can resume them.
     pub async fn soon(&mut self) -> Option<EncodedResponse> {
         let is_legacy = matches!(self.source, EventSource::Legacy(_));
-        let quiet = tokio::time::sleep(self.soon);
+        let mut quiet = Deadline::after(self.soon);
         let call = self.call().filter(|call| !call.is_listening())?;
-        tokio::pin!(quiet);
         let first = loop {
             tokio::select! {
                 biased;

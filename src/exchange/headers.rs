@@ -3,8 +3,11 @@
 //!
 //! A proxy may have routed by a header, so a header that differs, is missing, or is repeated is refused.
 
+use std::borrow::Cow;
+
 use data_encoding::BASE64;
 use serde_json::Value;
+use smol_str::SmolStr;
 
 use crate::mcp::{Method, NameHeader, Request, RpcError, code};
 use crate::router::HeaderParam;
@@ -15,7 +18,7 @@ const PARAM_PREFIX: &str = "mcp-param-";
 ///
 /// # Errors
 /// -32020 with status 400 if it is repeated or has characters that are not visible ASCII.
-pub(super) fn single<'a>(headers: &'a [(String, String)], name: &str) -> Result<Option<&'a str>, RpcError> {
+pub(super) fn single<'a>(headers: &'a [(SmolStr, SmolStr)], name: &str) -> Result<Option<&'a str>, RpcError> {
     let mut values = headers.iter().filter(|(known, _)| known == name);
     let Some((_, value)) = values.next() else { return Ok(None) };
     if values.next().is_some() {
@@ -32,7 +35,7 @@ pub(super) fn single<'a>(headers: &'a [(String, String)], name: &str) -> Result<
 /// # Errors
 /// -32020 under 400 that names the header.
 pub(super) fn check(
-    headers: &[(String, String)],
+    headers: &[(SmolStr, SmolStr)],
     request: &Request,
     params_of: impl FnOnce(&str) -> Vec<HeaderParam>,
 ) -> Result<(), RpcError> {
@@ -51,12 +54,12 @@ pub(super) fn check(
 }
 
 /// All `Mcp-Param-*` headers as received, to be passed on.
-pub(super) fn params(headers: &[(String, String)]) -> Vec<(String, String)> {
+pub(super) fn params(headers: &[(SmolStr, SmolStr)]) -> Vec<(String, String)> {
     let own = headers.iter().filter_map(|(name, value)| Some((name.strip_prefix(PARAM_PREFIX)?, value)));
-    own.map(|(name, value)| (name.to_owned(), value.clone())).collect()
+    own.map(|(name, value)| (name.to_owned(), value.to_string())).collect()
 }
 
-fn check_name(headers: &[(String, String)], request: &Request) -> Result<(), RpcError> {
+fn check_name(headers: &[(SmolStr, SmolStr)], request: &Request) -> Result<(), RpcError> {
     let Some(NameHeader { member, is_required }) = request.method.name_header() else { return Ok(()) };
     let Some(said) = request.params.text(member) else { return Ok(()) };
     match single(headers, "mcp-name")? {
@@ -68,7 +71,7 @@ fn check_name(headers: &[(String, String)], request: &Request) -> Result<(), Rpc
 }
 
 fn check_params(
-    headers: &[(String, String)],
+    headers: &[(SmolStr, SmolStr)],
     request: &Request,
     params: &[HeaderParam],
 ) -> Result<(), RpcError> {
@@ -112,11 +115,11 @@ fn same(sent: &str, said: &str, argument: Option<&Value>) -> bool {
 }
 
 /// A header's value: `=?base64?...?=` is decoded, everything else is literal. `None` for an invalid code.
-fn decode(value: &str) -> Option<String> {
+fn decode(value: &str) -> Option<Cow<'_, str>> {
     let coded = value.strip_prefix("=?base64?").and_then(|rest| rest.strip_suffix("?="));
     match coded {
-        Some(coded) => String::from_utf8(base64(coded)?).ok(),
-        None => Some(value.to_owned()),
+        Some(coded) => String::from_utf8(base64(coded)?).ok().map(Cow::Owned),
+        None => Some(value.into()),
     }
 }
 
@@ -143,7 +146,7 @@ mod tests {
 
     fn checked(body: &str, headers: &[(&str, &str)]) -> Result<(), i64> {
         let headers: Vec<_> =
-            headers.iter().map(|(name, value)| (name.to_lowercase(), (*value).to_owned())).collect();
+            headers.iter().map(|(name, value)| (name.to_lowercase().into(), (*value).into())).collect();
         let params = |tool: &str| {
             assert_eq!(tool, "t");
             vec![HeaderParam { path: vec!["a".into()], header: "Region".into() }]

@@ -16,6 +16,7 @@ use crate::mcp::{
 };
 use crate::refusal::Refusal;
 use crate::session::{NotBegun, RunningRequest, Session, Shortage};
+use crate::timer::Deadline;
 
 impl Exchange {
     /// The live session that the sender names.
@@ -218,7 +219,7 @@ impl Exchange {
     async fn drained(&self) {
         self.stop.cancelled().await;
         // Less than the transport waits, so that the answer gets out.
-        tokio::time::sleep(Duration::from_millis(self.config.drain.timeout_ms / 5 * 4)).await;
+        Deadline::after(Duration::from_millis(self.config.drain.timeout_ms / 5 * 4)).await;
     }
 
     /// Resolves when a request has taken too long: without an answer, and without progress since it was last
@@ -229,7 +230,7 @@ impl Exchange {
         let quiet = async {
             let mut seen = 0;
             loop {
-                tokio::time::sleep(request).await;
+                Deadline::after(request).await;
                 if responder.progress() == seen {
                     return;
                 }
@@ -237,15 +238,19 @@ impl Exchange {
             }
         };
         let longest = Duration::from_millis(self.config.http.request_max_ms).max(request);
-        let is_quiet = tokio::time::timeout(longest, quiet).await.is_ok();
+        let is_quiet = tokio::select! {
+            biased;
+            () = quiet => true,
+            () = Deadline::after(longest) => false,
+        };
         let asked = async {
             while responder.is_asking() {
                 responder.answered().await;
-                tokio::time::sleep(request).await;
+                Deadline::after(request).await;
             }
         };
         let answers = Duration::from_secs(self.config.session.elicitation_timeout_s);
-        let _ = tokio::time::timeout(answers, asked).await;
+        let _ = Box::pin(tokio::time::timeout(answers, asked)).await;
         match is_quiet {
             true => (self.config.http.request_timeout_ms, "http.request_timeout_ms"),
             false => (self.config.http.request_max_ms, "http.request_max_ms"),

@@ -3,6 +3,8 @@
 use std::net::IpAddr;
 use std::sync::Arc;
 
+use smol_str::SmolStr;
+
 use super::headers::single;
 use super::{VersionHeader, parse_revision};
 use crate::admission::Slot;
@@ -26,7 +28,7 @@ pub struct MessageOrigin {
     pub takes_stream: bool,
     /// Headers whose names begin with `mcp-`, and those of a trace: name in lower case, and value. `None`
     /// for a transport without headers.
-    pub headers: Option<Vec<(String, String)>>,
+    pub headers: Option<Vec<(SmolStr, SmolStr)>>,
 }
 
 impl MessageOrigin {

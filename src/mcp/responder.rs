@@ -9,10 +9,11 @@ use std::sync::atomic::{AtomicU64, Ordering};
 
 use bytes::Bytes;
 use parking_lot::Mutex;
-use tokio::sync::{mpsc, oneshot, watch};
+use tokio::sync::{Notify, oneshot};
 use tokio_util::sync::CancellationToken;
 
 use super::{Id, Method, RawJson, Response, encode_notification, encode_request};
+use crate::queue::{self, QueueReceiver, QueueSender};
 
 /// Messages that may wait in one responder before the sender has to.
 pub const RESPONDER_MESSAGES_MAX: usize = 64;
@@ -59,9 +60,9 @@ pub enum ServerRequestError {
 /// The way back for one request.
 #[derive(Clone)]
 pub struct Responder {
-    frames: mpsc::Sender<Outbound>,
+    frames: QueueSender<Outbound>,
     asks: Option<Arc<ServerRequests>>,
-    asking: Arc<watch::Sender<Asking>>,
+    asking: Arc<SharedAsking>,
     cancelled: CancellationToken,
 }
 
@@ -78,10 +79,33 @@ struct Asking {
     held: Option<Held>,
 }
 
+#[derive(Default)]
+struct SharedAsking {
+    state: Mutex<Asking>,
+    changed: Notify,
+}
+
+impl SharedAsking {
+    fn change(&self, change: impl FnOnce(&mut Asking)) {
+        change(&mut self.state.lock());
+        self.changed.notify_waiters();
+    }
+
+    async fn wait_for(&self, holds: fn(&Asking) -> bool) {
+        loop {
+            let changed = self.changed.notified();
+            if holds(&self.state.lock()) {
+                return;
+            }
+            changed.await;
+        }
+    }
+}
+
 /// Receiving end of a responder.
 pub struct Outbox {
-    receiver: mpsc::Receiver<Outbound>,
-    asking: Arc<watch::Sender<Asking>>,
+    receiver: QueueReceiver<Outbound>,
+    asking: Arc<SharedAsking>,
 }
 
 impl Outbox {
@@ -92,13 +116,13 @@ impl Outbox {
 
     /// The next message, if one is waiting.
     pub fn try_recv(&mut self) -> Option<Outbound> {
-        self.receiver.try_recv().ok()
+        self.receiver.try_recv()
     }
 
     /// Drops all messages, so that the request continues without its client; its questions end unanswered.
     /// Returns when no more messages can arrive.
     pub async fn swallow(&mut self) {
-        self.asking.send_modify(|asking| asking.is_unheard = true);
+        self.asking.change(|asking| asking.is_unheard = true);
         while self.receiver.recv().await.is_some() {}
     }
 }
@@ -108,47 +132,37 @@ impl Responder {
     /// if the client cannot be asked.
     #[must_use]
     pub fn new(asks: Option<Arc<ServerRequests>>, cancelled: CancellationToken) -> (Responder, Outbox) {
-        let (frames, receiver) = mpsc::channel(RESPONDER_MESSAGES_MAX);
-        let asking = Arc::new(watch::Sender::new(Asking::default()));
+        let (frames, receiver) = queue::bounded(RESPONDER_MESSAGES_MAX);
+        let asking = Arc::<SharedAsking>::default();
         (Responder { frames, asks, asking: asking.clone(), cancelled }, Outbox { receiver, asking })
     }
 
     /// Whether this request waits for the client's answer to a question; that time is the client's.
     #[must_use]
     pub fn is_asking(&self) -> bool {
-        self.asking.borrow().open > 0
+        self.asking.state.lock().open > 0
     }
 
     /// Number of progress reports of this request.
     #[must_use]
     pub fn progress(&self) -> u64 {
-        self.asking.borrow().progress
+        self.asking.state.lock().progress
     }
 
     /// Keeps `held` for the client after this request.
     pub fn hold(&self, held: Held) {
-        self.asking.send_if_modified(|asking| {
-            asking.held = Some(held);
-            false
-        });
+        self.asking.state.lock().held = Some(held);
     }
 
     /// Takes over what the provider keeps for the client.
     #[must_use]
     pub fn take_held(&self) -> Option<Held> {
-        let mut held = None;
-        self.asking.send_if_modified(|asking| {
-            held = asking.held.take();
-            false
-        });
-        held
+        self.asking.state.lock().held.take()
     }
 
     /// Waits until no question of this request is open.
     pub async fn answered(&self) {
-        let mut asking = self.asking.subscribe();
-        // Never an error: this responder holds the sender.
-        let _ = asking.wait_for(|asking| asking.open == 0).await;
+        self.asking.wait_for(|asking| asking.open == 0).await;
     }
 
     /// Sends one encoded message; waits while the link is full.
@@ -156,7 +170,7 @@ impl Responder {
     /// # Errors
     /// [`Disconnected`] when the client no longer reads.
     pub async fn send(&self, message: Bytes) -> Result<(), Disconnected> {
-        self.frames.send(Outbound::Message(message)).await.map_err(|_| Disconnected)
+        self.frames.send(Outbound::Message(message)).await.then_some(()).ok_or(Disconnected)
     }
 
     /// Sends a notification.
@@ -165,10 +179,7 @@ impl Responder {
     /// [`Disconnected`] when the client no longer reads.
     pub async fn notify(&self, method: &str, params: &RawJson) -> Result<(), Disconnected> {
         if *method == *Method::Progress {
-            self.asking.send_if_modified(|asking| {
-                asking.progress += 1;
-                false
-            });
+            self.asking.state.lock().progress += 1;
         }
         self.send(encode_notification(method, Some(params))).await
     }
@@ -178,7 +189,7 @@ impl Responder {
     /// # Errors
     /// [`Disconnected`] if there is no stream.
     pub async fn hang_up(&self, retry_ms: u64) -> Result<(), Disconnected> {
-        self.frames.send(Outbound::CloseStream { retry_ms }).await.map_err(|_| Disconnected)
+        self.frames.send(Outbound::CloseStream { retry_ms }).await.then_some(()).ok_or(Disconnected)
     }
 
     /// Cancelled when the client cancelled the request or disconnected for good.
@@ -226,7 +237,7 @@ pub struct Question {
     id: Id,
     answer: Option<oneshot::Receiver<ClientResult>>,
     /// Questions of the request to which it belongs.
-    asking: Option<Arc<watch::Sender<Asking>>>,
+    asking: Option<Arc<SharedAsking>>,
 }
 
 impl Question {
@@ -240,10 +251,10 @@ impl Question {
 
     fn open(
         asks: Arc<ServerRequests>,
-        asking: Option<Arc<watch::Sender<Asking>>>,
+        asking: Option<Arc<SharedAsking>>,
     ) -> Result<Question, ServerRequestError> {
         let (id, answer) = asks.open()?;
-        asking.iter().for_each(|asking| asking.send_modify(|asking| asking.open += 1));
+        asking.iter().for_each(|asking| asking.change(|asking| asking.open += 1));
         Ok(Question { asks, id, answer: Some(answer), asking })
     }
 
@@ -259,10 +270,9 @@ impl Question {
     /// See [`ServerRequestError`].
     pub async fn answer(mut self) -> Result<RawJson, ServerRequestError> {
         let answer = self.answer.take().ok_or(ServerRequestError::Disconnected)?;
-        let mut asking = self.asking.as_ref().map(|asking| asking.subscribe());
         let unheard = async {
-            match &mut asking {
-                Some(asking) => drop(asking.wait_for(|asking| asking.is_unheard).await),
+            match &self.asking {
+                Some(asking) => asking.wait_for(|asking| asking.is_unheard).await,
                 None => std::future::pending().await,
             }
         };
@@ -280,7 +290,7 @@ impl Question {
 impl Drop for Question {
     fn drop(&mut self) {
         self.asks.close(&self.id);
-        self.asking.iter().for_each(|asking| asking.send_modify(|asking| asking.open -= 1));
+        self.asking.iter().for_each(|asking| asking.change(|asking| asking.open -= 1));
     }
 }
 

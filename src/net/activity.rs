@@ -4,7 +4,7 @@
 
 use std::future::poll_fn;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU8, AtomicU64, AtomicUsize, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU8, AtomicU64, AtomicUsize, Ordering};
 use std::task::{Context, Poll};
 use std::time::Duration;
 
@@ -40,6 +40,7 @@ pub struct Activity {
     quiet_ms: AtomicU64,
     /// A [`CloseOrder`], or 0.
     order: AtomicU8,
+    has_unsent: AtomicBool,
     /// Wakes the connection when it gets an order.
     task: AtomicWaker,
     gone: Mutex<Option<oneshot::Sender<()>>>,
@@ -59,13 +60,23 @@ impl Activity {
     }
 
     /// Requests that have arrived.
-    pub(super) fn begun(&self) -> usize {
+    pub fn begun(&self) -> usize {
         self.begun.load(Ordering::Relaxed)
     }
 
     /// Whether a request is being served.
-    pub(super) fn is_serving(&self) -> bool {
+    pub fn is_serving(&self) -> bool {
         self.open.load(Ordering::Acquire) > 0
+    }
+
+    /// Whether a buffer in front of the socket may have bytes that are not written yet.
+    pub fn has_unsent(&self) -> bool {
+        self.has_unsent.load(Ordering::Relaxed)
+    }
+
+    /// Notes that bytes were put into such a buffer, or that it was flushed.
+    pub fn set_unsent(&self, has_unsent: bool) {
+        self.has_unsent.store(has_unsent, Ordering::Relaxed);
     }
 
     /// Time since which no request has been running, in milliseconds of our clock; `None` if one is running,

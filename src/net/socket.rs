@@ -9,9 +9,10 @@
 use std::io;
 use std::pin::Pin;
 use std::sync::Arc;
-use std::task::{Context, Poll};
+use std::task::{Context, Poll, ready};
 use std::time::Duration;
 
+use bytes::Bytes;
 use tokio::io::{AsyncRead, AsyncWrite, AsyncWriteExt as _, ReadBuf};
 use tokio::time::Sleep;
 use tokio_util::either::Either;
@@ -20,6 +21,7 @@ use super::admitted::Admitted;
 use super::listener::Stream;
 use crate::admission::Turn;
 use crate::clock::Clock;
+use crate::timer::Deadline;
 
 /// Time limit of each wait.
 #[derive(Clone, Copy, Debug)]
@@ -53,14 +55,16 @@ pub struct Socket<S> {
     begun: usize,
     wait: Wait,
     arrived: usize,
-    timer: Option<Pin<Box<Sleep>>>,
+    timer: Option<Deadline>,
+    /// Bytes that were read too early, and are read again first.
+    unread: Option<Box<Bytes>>,
     stall: Option<Pin<Box<Sleep>>>,
 }
 
 impl<S> Socket<S> {
     /// Watches `inner`, the socket of this connection.
     pub fn new(inner: S, timeouts: Arc<Timeouts>, connection: Admitted) -> Socket<S> {
-        let timer = Some(Box::pin(tokio::time::sleep(timeouts.first)));
+        let timer = Some(Deadline::after(timeouts.first));
         let (clock, turn) = (Clock::new(), connection.slot.turn());
         Socket {
             inner,
@@ -72,6 +76,7 @@ impl<S> Socket<S> {
             wait: Wait::First,
             arrived: 0,
             timer,
+            unread: None,
             stall: None,
         }
     }
@@ -89,6 +94,14 @@ impl<S> Socket<S> {
     /// Bytes that have arrived since the last call.
     pub fn take_arrived(&mut self) -> usize {
         std::mem::take(&mut self.arrived)
+    }
+
+    /// Puts `bytes` back, so that the next read returns them. They are copied out of their buffer.
+    pub fn unread(&mut self, bytes: &[u8]) {
+        if !bytes.is_empty() {
+            let later = self.unread.take().unwrap_or_default();
+            self.unread = Some(Box::new([bytes, &later].concat().into()));
+        }
     }
 
     /// Whether the socket may still be touched.
@@ -113,7 +126,7 @@ impl<S> Socket<S> {
                 Wait::Nothing
             }
             _ => {
-                self.timer = Some(Box::pin(tokio::time::sleep(self.timeouts.head)));
+                self.timer = Some(Deadline::after(self.timeouts.head));
                 Wait::Head
             }
         };
@@ -127,13 +140,14 @@ impl<S> Socket<S> {
             self.timer = None;
         }
         match &mut self.timer {
-            Some(timer) => timer.as_mut().poll(cx).map(|()| timed_out("the client says nothing")),
+            Some(timer) => Pin::new(timer).poll(cx).map(|()| timed_out("the client says nothing")),
             None => Poll::Pending,
         }
     }
 
     /// Settles a write: progress resets the timeouts, no progress uses it up.
     fn settle<T>(&mut self, cx: &mut Context<'_>, polled: Poll<io::Result<T>>) -> Poll<io::Result<T>> {
+        self.connection.activity.set_unsent(true);
         if polled.is_ready() {
             self.stall = None;
             return polled;
@@ -151,11 +165,28 @@ impl Socket<Stream> {
     /// As for reading.
     pub fn poll_readable(&mut self, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
         self.check()?;
+        if self.unread.is_some() {
+            return Poll::Ready(Ok(()));
+        }
         let polled = match &self.inner {
             Either::Left(tcp) => tcp.poll_read_ready(cx),
             Either::Right(unix) => unix.poll_read_ready(cx),
         };
         if polled.is_ready() { polled } else { self.poll_patience(cx).map(Err) }
+    }
+
+    /// Ready when the client has closed the connection. If it sends bytes instead, they stay to be read, and
+    /// a close behind them is not noticed.
+    pub fn poll_closed(&mut self, cx: &mut Context<'_>) -> Poll<()> {
+        if self.unread.is_none() {
+            let mut byte = [0];
+            let mut read = ReadBuf::new(&mut byte);
+            if ready!(Pin::new(&mut *self).poll_read(cx, &mut read)).is_err() || read.filled().is_empty() {
+                return Poll::Ready(());
+            }
+            self.unread(&byte);
+        }
+        Poll::Pending
     }
 }
 
@@ -170,6 +201,13 @@ impl<S: AsyncRead + Unpin> AsyncRead for Socket<S> {
         buf: &mut ReadBuf<'_>,
     ) -> Poll<io::Result<()>> {
         self.check()?;
+        if let Some(mut unread) = self.unread.take() {
+            let part = unread.split_to(unread.len().min(buf.remaining()));
+            buf.put_slice(&part);
+            self.arrived += part.len();
+            self.unread = (!unread.is_empty()).then_some(unread);
+            return Poll::Ready(Ok(()));
+        }
         let before = buf.filled().len();
         match Pin::new(&mut self.inner).poll_read(cx, buf) {
             Poll::Ready(Ok(())) => {
@@ -208,8 +246,9 @@ impl<S: AsyncWrite + Unpin> AsyncWrite for Socket<S> {
 
     fn poll_flush(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
         self.check()?;
-        let polled = Pin::new(&mut self.inner).poll_flush(cx);
-        self.settle(cx, polled)
+        // A writer flushes the socket after its own buffer is empty.
+        self.connection.activity.set_unsent(false);
+        Pin::new(&mut self.inner).poll_flush(cx)
     }
 
     fn poll_shutdown(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {

@@ -70,11 +70,13 @@ impl http_body::Body for AnswerBody {
     ) -> Poll<Option<Result<Frame<Bytes>, axum::Error>>> {
         loop {
             if !self.rest.is_empty() {
+                self.serving.activity().set_unsent(true);
                 let piece = self.rest.len().min(PIECE_BYTES);
                 return Poll::Ready(Some(Ok(Frame::data(self.rest.split_to(piece)))));
             }
             self.charged = None;
             let next = ready!(Pin::new(&mut self.body).poll_frame(context));
+            self.serving.activity().set_unsent(true);
             match next.map(|frame| frame.map(Frame::into_data)) {
                 Some(Ok(Ok(part))) if part.len() > PIECE_BYTES => {
                     self.charged = hold(&self.budget, self.address, self.serving.activity(), part.len());

@@ -5,15 +5,15 @@ use std::time::Duration;
 
 use axum::body::Body;
 use bytes::{Bytes, BytesMut};
-use http::request::Parts;
 use http::{HeaderMap, header};
 use http_body::Body as _;
 use http_body_util::BodyExt;
 
 use super::HttpService;
 use super::body_budget::{BodyBudget, ChargedBody};
-use crate::client_address::ClientAddress;
+use super::link::Link;
 use crate::mcp::RpcError;
+use crate::timer::Deadline;
 
 /// Bytes beyond the limit that are read and dropped, so that the refusal arrives: a client that is still
 /// writing when the connection closes often sees only the closed connection.
@@ -44,15 +44,20 @@ struct BodyLimits<'a> {
 ///
 /// # Errors
 /// Those of [`read`].
-pub(super) async fn message(service: &HttpService, parts: &Parts, body: Body) -> Result<Collected, RpcError> {
+pub(super) async fn message(
+    service: &HttpService,
+    link: &Link,
+    headers: &HeaderMap,
+    body: Body,
+) -> Result<Collected, RpcError> {
     let http = &service.config.http;
     let limits = BodyLimits {
         bytes_max: http.body_bytes_max,
         time_ms: http.first_message_timeout_ms,
         budget: &service.bodies,
-        sender: ClientAddress::of(&parts.extensions),
+        sender: link.client,
     };
-    read(&parts.headers, body, limits).await
+    read(headers, body, limits).await
 }
 
 /// Reads all of `body`.
@@ -66,23 +71,26 @@ async fn read(headers: &HeaderMap, mut body: Body, limits: BodyLimits<'_>) -> Re
         // A client that waits for `100 Continue`, or announces far too much, is refused at once.
         let is_waiting = headers.contains_key(header::EXPECT);
         if !is_waiting && bytes <= DROPPED_BYTES_MAX as u64 {
-            drop_rest(body).await;
+            Box::pin(drop_rest(body)).await;
         }
         return Err(too_large(bytes_max));
     }
-    let read = tokio::time::timeout(Duration::from_millis(time_ms), collect(&mut body, limits)).await;
+    let read = tokio::select! {
+        biased;
+        read = collect(&mut body, limits) => read,
+        () = Deadline::after(Duration::from_millis(time_ms)) => {
+            let text = format!("the message did not arrive within {time_ms} ms");
+            return Err(RpcError::invalid_request(text).with_status(408));
+        }
+    };
     match read {
-        Ok(Err(Stopped::TooLarge)) => {
-            drop_rest(body).await;
+        Ok(read) => Ok(read),
+        Err(Stopped::TooLarge) => {
+            Box::pin(drop_rest(body)).await;
             Err(too_large(bytes_max))
         }
-        Ok(Err(Stopped::BrokeOff)) => Err(RpcError::invalid_request("the message is incomplete")),
-        Ok(Err(Stopped::GaveWay)) => Err(gave_way(limits.budget)),
-        Ok(Ok(read)) => Ok(read),
-        Err(_) => {
-            let text = format!("the message did not arrive within {time_ms} ms");
-            Err(RpcError::invalid_request(text).with_status(408))
-        }
+        Err(Stopped::BrokeOff) => Err(RpcError::invalid_request("the message is incomplete")),
+        Err(Stopped::GaveWay) => Err(gave_way(limits.budget)),
     }
 }
 

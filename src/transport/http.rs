@@ -1,4 +1,7 @@
 //! HTTP/1.1 on single connections, within limits of bytes and time.
+//!
+//! A connection without a new request for a second is parked: hyper and its buffers are dropped, and only the
+//! socket remains, with its event stream if it has one. The next byte from the client starts hyper again.
 
 use std::convert::Infallible;
 use std::future::poll_fn;
@@ -6,17 +9,16 @@ use std::net::{IpAddr, SocketAddr};
 use std::pin::pin;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
+use std::task::Poll;
 use std::time::Duration;
 
 use axum::Router;
 use axum::body::Body;
-use axum::extract::ConnectInfo;
 use axum::response::IntoResponse as _;
-use bytes::Bytes;
 use futures_util::FutureExt as _;
-use futures_util::future::Either;
-use http::{Request, StatusCode};
-use http_body_util::{BodyExt as _, Limited};
+use http::{HeaderMap, Method, Request, Response, StatusCode, Version, header};
+use http_body::Body as _;
+use http_body_util::{BodyExt as _, Either, Limited};
 use hyper::body::Incoming;
 use hyper::server::conn::http1;
 use hyper::service::{Service, service_fn};
@@ -30,13 +32,16 @@ use tokio::time::timeout;
 use super::answer;
 use super::answer_body::AnswerBody;
 use super::body_budget::BodyBudget;
+use super::event_stream::{StreamBody, StreamHandle};
+use super::link::Link;
 use super::websocket::{BecomesWebSocket, WebSocket};
-use super::{HttpService, streamable};
+use super::{HttpService, sse, streamable};
 use crate::admission::{AcceptRate, ClientRates};
-use crate::client_address::{ClientAddress, Peer, TrustedProxies};
+use crate::client_address::{ClientAddress, TrustedProxies};
 use crate::config::{self, ServiceConfig};
-use crate::net::{Admitted, Ending, PARTING_TIME, Protocol, Socket, Stream, Timeouts, part};
+use crate::net::{Admitted, Ending, PARTING_TIME, Protocol, Serving, Socket, Stream, Timeouts, part};
 use crate::refusal::Refusal;
+use crate::timer::{self, Deadline};
 
 /// Time for the request of a client that is refused, and our answer.
 const REFUSED_TIME: Duration = Duration::from_secs(1);
@@ -48,14 +53,34 @@ const REFUSED_BODY_MAX: usize = 4096;
 /// Bytes of the body at a node that stops: its running calls may wait for answers of their clients.
 const LAST_BODY_MAX: usize = 256 * 1024;
 
-/// The connection of a request.
-#[derive(Clone)]
-pub(super) struct Link(pub(super) Admitted);
+/// Time without a new request after which a connection is parked.
+const PARK_TIME: Duration = Duration::from_secs(1);
+
+/// State that the last answer leaves to its connection.
+#[derive(Default)]
+struct LastAnswer {
+    upgrade: Option<(OnUpgrade, BecomesWebSocket)>,
+    /// Its event stream, if that can go on without hyper.
+    stream: StreamHandle,
+    /// The connection ends with that stream.
+    closes: bool,
+}
+
+/// The way in which a connection goes on without hyper.
+enum AfterHyper {
+    /// It waits for the next request.
+    Idle,
+    /// It writes an event stream, and then `closes` or waits for the next request.
+    Stream {
+        body: StreamBody,
+        closes: bool,
+    },
+    WebSocket(BecomesWebSocket),
+}
 
 /// Serves routes by HTTP.
 ///
-/// In the request's extensions handlers find the client's address as [`ClientAddress`], the other end of the
-/// connection as `ConnectInfo<SocketAddr>`, and its place on this node as `Link`.
+/// In the request's extensions handlers find the client's address as [`ClientAddress`].
 ///
 /// [`ClientAddress`]: crate::client_address::ClientAddress
 pub struct HttpProtocol {
@@ -110,52 +135,79 @@ impl HttpProtocol {
         Socket::new(stream, self.timeouts.clone(), connection)
     }
 
-    /// Serves requests until the connection ends, or becomes a WebSocket. Returns its socket, with bytes that
-    /// were read too far.
-    async fn serve_http(
-        self: Arc<Self>,
-        stream: Stream,
-        address: SocketAddr,
-        connection: Admitted,
-    ) -> Option<((Socket<Stream>, Bytes), BecomesWebSocket)> {
-        let (activity, link) = (connection.activity.clone(), Link(connection.clone()));
-        let (http, peer, upgrade) = (self.clone(), self.proxies.peer(address), Mutex::new(None));
-        let service = service_fn(|mut request: Request<Incoming>| {
-            let serving = activity.begin();
-            if let Some(rates) = http.rates.as_ref().filter(|_| peer.is_unknown_proxy(request.headers())) {
-                rates.forwards(address.ip());
+    /// Serves a connection until it ends. While it is parked, this future is all that it holds.
+    async fn serve_socket(self: Arc<Self>, mut socket: Box<Socket<Stream>>, address: IpAddr) -> Option<()> {
+        let activity = socket.connection().activity.clone();
+        let becomes = loop {
+            {
+                let mut leaves = pin!(activity.leaves());
+                // A request that has just arrived is answered.
+                let arrived = poll_fn(|cx| match socket.poll_readable(cx) {
+                    Poll::Ready(readable) => Poll::Ready(readable.ok()),
+                    Poll::Pending => leaves.as_mut().poll(cx).map(|_| None),
+                });
+                arrived.await?;
             }
-            let ClientAddress(client) = sign(&mut request, &peer, address);
-            request.extensions_mut().insert(link.clone());
-            let on_upgrade = request.extensions_mut().remove::<OnUpgrade>();
-            let (answers, upgrade, activity, http) = (http.answers.clone(), &upgrade, &activity, &http);
-            let request = request.map(Body::new);
-            let answering = match http.edge.clone().filter(|_| request.uri().path() == "/mcp") {
-                Some(edge) => Either::Left(Box::pin(streamable::handle(edge, request)).map(Ok)),
-                None => Either::Right(http.routes.call(request)),
-            };
-            async move {
-                let mut response = answering.await?;
-                if let Some(becomes) = response.extensions_mut().remove::<BecomesWebSocket>() {
-                    *upgrade.lock() = on_upgrade.zip(Some(becomes));
-                } else if activity.is_told() || http.may_send_away() {
-                    answer::close(&mut response);
+            let after;
+            (socket, after) = Box::pin(self.serve_requests(socket, address)).await?;
+            match after {
+                AfterHyper::Idle => {}
+                AfterHyper::Stream { body, closes } => {
+                    body.write_rest(&mut socket).await.ok().filter(|()| !closes)?;
                 }
-                Ok::<_, Infallible>(response.map(|body| AnswerBody::new(body, serving, answers, client)))
+                AfterHyper::WebSocket(becomes) => break becomes,
+            }
+        };
+        Box::pin(WebSocket::new(becomes, self).serve(socket)).await;
+        None
+    }
+
+    /// Lets hyper serve requests until the connection is parked, becomes a WebSocket, or ends (`None`).
+    async fn serve_requests(
+        &self,
+        socket: Box<Socket<Stream>>,
+        address: IpAddr,
+    ) -> Option<(Box<Socket<Stream>>, AfterHyper)> {
+        let (connection, last) = (socket.connection().clone(), Mutex::<LastAnswer>::default());
+        let (activity, peer) = (&connection.activity, self.proxies.peer((address, 0).into()));
+        let service = service_fn(|request: Request<Incoming>| {
+            if let Some(rates) = self.rates.as_ref().filter(|_| peer.is_unknown_proxy(request.headers())) {
+                rates.forwards(address);
+            }
+            let link =
+                Link { client: peer.client(request.headers()).0, connection: Some(connection.clone()) };
+            self.answer(request, link, activity.begin(), &last)
+        });
+        let mut exchange = self.http.serve_connection(TokioIo::new(socket), service).with_upgrades();
+        let (mut quiet, mut begun) = (Deadline::after(PARK_TIME), activity.begun());
+        let may_park = poll_fn(|cx| {
+            loop {
+                if std::mem::replace(&mut begun, activity.begun()) == begun {
+                    std::task::ready!(quiet.poll_unpin(cx));
+                    let stream = last.lock().stream.get();
+
+                    if !activity.has_unsent() && (stream.is_some() || !activity.is_serving()) {
+                        return Poll::Ready(stream);
+                    }
+                }
+                quiet = Deadline::after(PARK_TIME);
             }
         });
-        let socket = TokioIo::new(self.socket(stream, connection.clone()));
-        let mut exchange = pin!(self.http.serve_connection(socket, service).with_upgrades());
         let served = tokio::select! {
             biased;
-            served = exchange.as_mut() => served,
-            is_idle = connection.activity.leaves() => {
+            served = &mut exchange => served,
+            is_idle = activity.leaves() => {
                 // A request that has just arrived is answered.
-                exchange.as_mut().graceful_shutdown();
+                std::pin::Pin::new(&mut exchange).graceful_shutdown();
                 tokio::select! {
-                    served = exchange.as_mut() => served,
-                    () = connection.activity.stays_idle(), if is_idle => return None,
+                    served = &mut exchange => served,
+                    () = activity.stays_idle(), if is_idle => return None,
                 }
+            }
+            stream = may_park => {
+                let (parts, closes) = (exchange.into_parts()?, last.lock().closes);
+                let after = stream.map_or(AfterHyper::Idle, |body| AfterHyper::Stream { body, closes });
+                return Some((rewound(parts.io, &parts.read_buf), after));
             }
         };
         if let Err(error) = served {
@@ -163,9 +215,40 @@ impl HttpProtocol {
             // An upgrade that has not happened by now would be waited for in vain.
             return None;
         }
-        let (on_upgrade, becomes) = upgrade.lock().take()?;
-        let parts = on_upgrade.await.ok()?.downcast::<TokioIo<Socket<Stream>>>().ok()?;
-        Some(((parts.io.into_inner(), parts.read_buf), becomes))
+        let (on_upgrade, becomes) = last.lock().upgrade.take()?;
+        let parts = on_upgrade.await.ok()?.downcast().ok()?;
+        Some((rewound(parts.io, &parts.read_buf), AfterHyper::WebSocket(becomes)))
+    }
+
+    /// Answers one request, and notes in `last` how the connection can go on.
+    async fn answer(
+        &self,
+        mut request: Request<Incoming>,
+        link: Link,
+        serving: Serving,
+        last: &Mutex<LastAnswer>,
+    ) -> Result<Response<Either<AnswerBody, StreamBody>>, Infallible> {
+        let (client, on_upgrade) = (link.client, request.extensions_mut().remove::<OnUpgrade>());
+        let (may_park, is_last) = (may_park_stream(&request), says_close(request.headers()));
+        let mut response = match self.edge.as_ref().filter(|_| request.uri().path() == "/mcp") {
+            Some(edge) => streamable::handle(edge, &link, request.map(Body::new)).await,
+            None => {
+                sign(&mut request, link);
+                self.routes.call(request).await?
+            }
+        };
+        if let Some(becomes) = response.extensions_mut().remove::<BecomesWebSocket>() {
+            last.lock().upgrade = on_upgrade.zip(Some(becomes));
+        } else if serving.activity().is_told() || self.may_send_away() {
+            answer::close(&mut response);
+        }
+        let response = response.map(|body| AnswerBody::new(body, serving, self.answers.clone(), client));
+        if !(may_park && sse::is_stream(response.headers())) {
+            return Ok(response.map(Either::Left));
+        }
+        let (closes, response) = (is_last || says_close(response.headers()), response.map(StreamBody::new));
+        *last.lock() = LastAnswer { upgrade: None, stream: response.body().handle(), closes };
+        Ok(response.map(Either::Right))
     }
 
     /// Whether an answer asks its client to connect elsewhere: when the node stops, at the pace of the drain.
@@ -184,12 +267,28 @@ impl HttpProtocol {
     }
 }
 
-/// Tells the handlers who sent a request, and returns it.
-fn sign<B>(request: &mut Request<B>, peer: &Peer, address: SocketAddr) -> ClientAddress {
-    let client = peer.client(request.headers());
-    request.extensions_mut().insert(client);
-    request.extensions_mut().insert(ConnectInfo(address));
-    client
+/// Tells the handlers of routes who sent a request.
+fn sign<B>(request: &mut Request<B>, link: Link) {
+    request.extensions_mut().insert(ClientAddress(link.client));
+    request.extensions_mut().insert(link);
+}
+
+/// Whether an event stream that answers `request` can go on without hyper: it is sent in chunks, and the
+/// request has been read to its end. The unread body of a GET would be taken for the next request.
+fn may_park_stream(request: &Request<Incoming>) -> bool {
+    let is_read = request.method() == Method::POST || request.body().is_end_stream();
+    is_read && request.version() == Version::HTTP_11
+}
+
+fn says_close(headers: &HeaderMap) -> bool {
+    answer::has_token(headers, header::CONNECTION, "close")
+}
+
+/// The socket that hyper returns, with the bytes that hyper has read and not used.
+fn rewound(socket: TokioIo<Box<Socket<Stream>>>, unused: &[u8]) -> Box<Socket<Stream>> {
+    let mut socket = socket.into_inner();
+    socket.unread(unused);
+    socket
 }
 
 impl Protocol for HttpProtocol {
@@ -202,13 +301,9 @@ impl Protocol for HttpProtocol {
         address: SocketAddr,
         connection: Admitted,
     ) -> impl Future<Output = ()> + Send {
-        // On the heap, so that a WebSocket does not take the memory of both.
-        let serving = Box::pin(self.clone().serve_http(stream, address, connection));
-        async move {
-            if let Some((socket, becomes)) = serving.await {
-                Box::pin(WebSocket::new(becomes, self).serve(socket)).await;
-            }
-        }
+        // On the heap, so that the futures that pass it on do not each have room for it.
+        let socket = Box::new(self.socket(stream, connection));
+        timer::shared(self.serve_socket(socket, address.ip())).map(drop)
     }
 
     /// Answers one request: as usual if it is about the node itself, so that probes and operators reach a
@@ -218,7 +313,8 @@ impl Protocol for HttpProtocol {
         let is_whole = Arc::new(AtomicBool::new(false));
         let service = service_fn(|mut request: Request<Incoming>| {
             has_asked.store(true, Ordering::Relaxed);
-            sign(&mut request, &peer, address);
+            let ClientAddress(client) = peer.client(request.headers());
+            sign(&mut request, Link { client, connection: None });
             let (routes, is_whole) = (self.routes.clone(), is_whole.clone());
             Box::pin(async move {
                 let is_last = refusal == Refusal::Stopping;

@@ -4,24 +4,21 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 
 use axum::Router as Routes;
-use axum::extract::{Request, State};
+use axum::extract::{Extension, Request, State};
 use axum::response::Response;
 use axum::routing::{any, get, post};
 use http::StatusCode;
 
 use super::body_budget::BodyBudget;
+use super::link::Link;
 use super::sse_pair::{self, SseStreams};
-use super::{streamable, websocket};
+use super::streamable::{self, guard};
+use super::websocket;
 use crate::clock::Clock;
 use crate::config::ServiceConfig;
 use crate::exchange::Exchange;
 use crate::host_check::HostCheck;
 use crate::mcp::ANONYMOUS;
-
-/// Principal that sends a request, from credentials; a layer that checks them puts it into the request's
-/// extensions.
-#[derive(Clone, Debug)]
-pub struct Principal(pub Arc<str>);
 
 /// The HTTP service.
 pub struct HttpService {
@@ -82,19 +79,21 @@ async fn no_such_path() -> (StatusCode, &'static str) {
 
 type Service = State<Arc<HttpService>>;
 
-async fn handle(State(service): Service, request: Request) -> Response {
-    streamable::handle(service, request).await
+async fn handle(State(service): Service, link: Extension<Link>, request: Request) -> Response {
+    streamable::handle(&service, &link, request).await
 }
 
-async fn open_websocket(State(service): Service, request: Request) -> Response {
-    streamable::guard(service, request, async |service, request| Ok(websocket::accept(service, &request)))
-        .await
+async fn open_websocket(State(service): Service, link: Extension<Link>, request: Request) -> Response {
+    let (head, _) = request.into_parts();
+    guard(&service, &link, &head, async || Ok(websocket::accept(&service, &link, &head.headers))).await
 }
 
-async fn open_sse(State(service): Service, request: Request) -> Response {
-    streamable::guard(service, request, async |service, request| Ok(sse_pair::open(service, &request))).await
+async fn open_sse(State(service): Service, link: Extension<Link>, request: Request) -> Response {
+    let (head, _) = request.into_parts();
+    guard(&service, &link, &head, async || Ok(sse_pair::open(&service, &link))).await
 }
 
-async fn post_beside_sse(State(service): Service, request: Request) -> Response {
-    streamable::guard(service, request, async |service, request| sse_pair::post(service, request).await).await
+async fn post_beside_sse(State(service): Service, link: Extension<Link>, request: Request) -> Response {
+    let (head, body) = request.into_parts();
+    guard(&service, &link, &head, || sse_pair::post(&service, &link, &head, body)).await
 }

@@ -11,13 +11,21 @@ use axum::body::Body;
 use axum::response::Response;
 use bytes::{BufMut, Bytes, BytesMut};
 use futures_util::stream;
-use http::{HeaderName, HeaderValue, header};
+use http::{HeaderMap, HeaderName, HeaderValue, header};
 
 use crate::exchange::{Events, StreamEvent};
+use crate::timer::Deadline;
 
 /// A comment without the end of an event: after an id, some clients take a comment with an end for an event
 /// without data.
 pub(super) const QUIET: Bytes = Bytes::from_static(b": quiet\n");
+
+const EVENT_STREAM: HeaderValue = HeaderValue::from_static("text/event-stream");
+
+/// Whether these are the headers of an answer from this module.
+pub(super) fn is_stream(headers: &HeaderMap) -> bool {
+    headers.get(header::CONTENT_TYPE) == Some(&EVENT_STREAM)
+}
 
 /// The answer that streams `events`.
 pub(super) fn response(events: Events, keepalive_ms: u64) -> Response {
@@ -26,7 +34,7 @@ pub(super) fn response(events: Events, keepalive_ms: u64) -> Response {
         tokio::select! {
             biased;
             event = events.next() => event.map(|event| (Ok::<_, Infallible>(encode(&event)), events)),
-            () = tokio::time::sleep(keepalive) => Some((Ok(QUIET), events)),
+            () = Deadline::after(keepalive) => Some((Ok(QUIET), events)),
         }
     });
     with_headers(Body::from_stream(chunks))
@@ -42,7 +50,7 @@ pub(super) fn complete(messages: &[Bytes]) -> Response {
 pub(super) fn with_headers(body: Body) -> Response {
     let mut response = Response::new(body);
     let headers = response.headers_mut();
-    headers.insert(header::CONTENT_TYPE, HeaderValue::from_static("text/event-stream"));
+    headers.insert(header::CONTENT_TYPE, EVENT_STREAM);
     headers.insert(header::CACHE_CONTROL, HeaderValue::from_static("no-cache, no-store"));
     headers.insert(HeaderName::from_static("x-accel-buffering"), HeaderValue::from_static("no"));
     response

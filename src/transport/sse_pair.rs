@@ -10,22 +10,22 @@ use axum::body::Body;
 use axum::response::Response;
 use bytes::Bytes;
 use futures_util::stream;
-use http::{Request, StatusCode};
+use http::StatusCode;
+use http::request::Parts;
 use parking_lot::Mutex;
-use tokio::sync::mpsc;
-use tokio::time::sleep;
 
 use super::body;
 use super::body_budget::ChargedBody;
 use super::conversation::Conversation;
-use super::http::Link;
-use super::streamable::check_content;
+use super::link::Link;
+use super::streamable::{check_content, stopping};
 use super::{HttpService, answer, sse};
-use crate::client_address::ClientAddress;
 use crate::exchange::{Rejected, StreamEvent};
 use crate::mcp::{RpcError, code};
 use crate::monitor::NewTransport;
 use crate::net::Admitted;
+use crate::queue::{self, QueueReceiver, QueueSender};
+use crate::timer::Deadline;
 
 /// Path for messages.
 pub(super) const MESSAGES: &str = "/mcp/messages";
@@ -36,7 +36,7 @@ type Posted = (Bytes, Option<ChargedBody>);
 
 /// The open event streams, by the id that their clients send.
 #[derive(Default)]
-pub(super) struct SseStreams(Mutex<HashMap<Arc<str>, mpsc::Sender<Posted>>>);
+pub(super) struct SseStreams(Mutex<HashMap<Arc<str>, QueueSender<Posted>>>);
 
 /// One event stream.
 struct SseStream {
@@ -44,7 +44,7 @@ struct SseStream {
     id: Arc<str>,
     conversation: Conversation,
     connection: Admitted,
-    posted: mpsc::Receiver<Posted>,
+    posted: QueueReceiver<Posted>,
     is_new: bool,
     _counted: NewTransport,
 }
@@ -56,16 +56,15 @@ impl Drop for SseStream {
 }
 
 /// Opens a stream.
-pub(super) fn open(service: &Arc<HttpService>, request: &Request<Body>) -> Response {
-    let Some(Link(connection)) = request.extensions().get() else { unreachable!("the listener adds it") };
-    let address = ClientAddress::of(request.extensions());
+pub(super) fn open(service: &Arc<HttpService>, link: &Link) -> Response {
+    let Some(connection) = &link.connection else { return stopping(service) };
     let id = service.exchange.mint_id();
-    let (sender, posted) = mpsc::channel(WAITING_MAX);
+    let (sender, posted) = queue::bounded(WAITING_MAX);
     service.sse_streams.0.lock().insert(id.clone(), sender);
     let open = SseStream {
         service: service.clone(),
         id,
-        conversation: Conversation::new(service, address, connection.clone()),
+        conversation: Conversation::new(service, link.client, connection.clone()),
         connection: connection.clone(),
         posted,
         is_new: true,
@@ -80,15 +79,19 @@ pub(super) fn open(service: &Arc<HttpService>, request: &Request<Body>) -> Respo
 ///
 /// # Errors
 /// 404 if this event stream is not open, and the errors of [`body::message`].
-pub(super) async fn post(service: &Arc<HttpService>, request: Request<Body>) -> Result<Response, Rejected> {
-    let (parts, body) = request.into_parts();
+pub(super) async fn post(
+    service: &Arc<HttpService>,
+    link: &Link,
+    parts: &Parts,
+    body: Body,
+) -> Result<Response, Rejected> {
     check_content(&parts.headers)?;
     let query = parts.uri.query().unwrap_or_default();
     let id = query.split('&').find_map(|pair| pair.strip_prefix("sessionId=")).unwrap_or_default();
     let gone = || RpcError::new(code::SESSION_NOT_FOUND, "this event stream is not open").with_status(404);
     let stream = service.sse_streams.0.lock().get(id).cloned().ok_or_else(gone)?;
-    let posted = body::message(service, &parts, body).await?;
-    stream.send(posted).await.map_err(|_| gone())?;
+    let posted = body::message(service, link, &parts.headers, body).await?;
+    stream.send(posted).await.then_some(()).ok_or_else(gone)?;
     Ok(answer::empty(StatusCode::ACCEPTED))
 }
 
@@ -108,7 +111,7 @@ impl SseStream {
                 posted = self.posted.recv(), if !self.conversation.is_full() => posted?,
                 () = stop.cancelled(), if !stop.is_cancelled() => continue,
                 _ = self.connection.activity.leaves(), if is_over => return None,
-                () = sleep(keepalive) => return Some(sse::QUIET),
+                () = Deadline::after(keepalive) => return Some(sse::QUIET),
             };
             if let Some(answer) = Box::pin(self.conversation.take(message, charged)).await {
                 return Some(sse::encode(&StreamEvent::plain(answer.message)));

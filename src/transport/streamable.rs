@@ -7,14 +7,15 @@ use std::sync::Arc;
 
 use axum::body::Body;
 use axum::response::Response;
-use http::{HeaderMap, HeaderValue, Request, StatusCode, header, request};
+use http::request::Parts;
+use http::{HeaderMap, HeaderValue, Request, StatusCode, header};
+use smol_str::SmolStr;
 
 use super::answer::{self, SESSION_ID};
 use super::answer_form::{self, AnswerForm};
 use super::body;
-use super::http::Link;
-use super::{HttpService, Principal, sse};
-use crate::client_address::ClientAddress;
+use super::link::Link;
+use super::{HttpService, sse};
 use crate::exchange::{EncodedResponse, Exchange, MessageOrigin, Rejected, Reply};
 use crate::host_check::OriginError;
 use crate::mcp::{Era, RpcError};
@@ -25,31 +26,35 @@ const METHODS: &str = "GET, POST, DELETE, OPTIONS";
 const EXPOSED: &str = "Mcp-Session-Id, Mcp-Protocol-Version, Retry-After, WWW-Authenticate";
 
 /// Serves one HTTP request.
-pub(super) async fn handle(service: Arc<HttpService>, request: Request<Body>) -> Response {
-    guard(service, request, async |service, request| match *request.method() {
-        http::Method::OPTIONS => Ok(preflight(request.headers())),
-        http::Method::POST => post(service, request).await,
-        http::Method::GET => get(service, request),
-        http::Method::DELETE => delete(service, request),
-        _ => Ok(not_allowed(METHODS)),
-    })
-    .await
+pub(super) async fn handle(service: &Arc<HttpService>, link: &Link, request: Request<Body>) -> Response {
+    let (parts, body) = request.into_parts();
+    let serve = || async {
+        match parts.method {
+            http::Method::OPTIONS => Ok(preflight(&parts.headers)),
+            http::Method::POST => post(service, link, &parts, body).await,
+            http::Method::GET => get(service, link, &parts),
+            http::Method::DELETE => delete(service, link, &parts),
+            _ => Ok(not_allowed(METHODS)),
+        }
+    };
+    guard(service, link, &parts, serve).await
 }
 
 /// Lets `serve` answer a request if its host and origin are allowed and the node is not stopping.
-pub(super) async fn guard(
-    service: Arc<HttpService>,
-    request: Request<Body>,
-    serve: impl AsyncFnOnce(&Arc<HttpService>, Request<Body>) -> Result<Response, Rejected>,
+pub(super) async fn guard<F: Future<Output = Result<Response, Rejected>>>(
+    service: &HttpService,
+    link: &Link,
+    parts: &Parts,
+    serve: impl FnOnce() -> F,
 ) -> Response {
-    let origin = match service.host_check.check(request.uri(), request.headers()) {
+    let origin = match service.host_check.check(&parts.uri, &parts.headers) {
         Ok(origin) => origin,
-        Err(foreign) => return refuse_origin(&service, &foreign),
+        Err(foreign) => return refuse_origin(service, &foreign),
     };
-    let is_new = matches!(*request.method(), http::Method::POST | http::Method::GET);
-    let answered = match is_new && is_leaving(&service, request.extensions()) && !may_continue(&request) {
-        true => Ok(stopping(&service)),
-        false => serve(&service, request).await,
+    let is_new = matches!(parts.method, http::Method::POST | http::Method::GET);
+    let answered = match is_new && is_leaving(service, link) && !may_continue(parts) {
+        true => Ok(stopping(service)),
+        false => serve().await,
     };
     let mut response = match answered {
         Ok(response) => response,
@@ -69,27 +74,31 @@ pub(super) async fn guard(
 
 /// Whether the node stops and the connection of this request has to go. The drain tells one connection after
 /// the other. Until then it is served.
-fn is_leaving(service: &HttpService, known: &http::Extensions) -> bool {
-    let is_told = || known.get().is_none_or(|Link(connection)| connection.activity.is_told());
-    service.exchange.stop().is_cancelled() && is_told()
+fn is_leaving(service: &HttpService, link: &Link) -> bool {
+    let is_told = link.connection.as_ref().is_none_or(|connection| connection.activity.is_told());
+    is_told && service.exchange.stop().is_cancelled()
 }
 
 /// Whether a request may belong to a call that runs: a message in a session, or the rest of a stream.
-fn may_continue<B>(request: &Request<B>) -> bool {
-    let has = |name: &str| request.headers().contains_key(name);
-    has(SESSION_ID.as_str()) && (*request.method() == http::Method::POST || has("last-event-id"))
+fn may_continue(parts: &Parts) -> bool {
+    let has = |name: &str| parts.headers.contains_key(name);
+    has(SESSION_ID.as_str()) && (parts.method == http::Method::POST || has("last-event-id"))
 }
 
-async fn post(service: &Arc<HttpService>, request: Request<Body>) -> Result<Response, Rejected> {
-    let (parts, body) = request.into_parts();
+async fn post(
+    service: &Arc<HttpService>,
+    link: &Link,
+    parts: &Parts,
+    body: Body,
+) -> Result<Response, Rejected> {
     check_content(&parts.headers)?;
     let form = AnswerForm::of(&parts.headers)
         .ok_or_else(|| not_acceptable("Accept must list application/json and text/event-stream"))?;
-    let (body, charged) = body::message(service, &parts, body).await?;
-    if is_leaving(service, &parts.extensions) && !Exchange::is_awaited(&body) {
+    let (body, charged) = body::message(service, link, &parts.headers, body).await?;
+    if is_leaving(service, link) && !Exchange::is_awaited(&body) {
         return Ok(stopping(service));
     }
-    let origin = origin(service, &parts, form != AnswerForm::JsonOnly);
+    let origin = origin(service, link, &parts.headers, form != AnswerForm::JsonOnly);
     // For older clients the order in `Accept` has no meaning.
     let form = if origin.era().is_ok_and(|era| era == Era::Modern) { form } else { form.unranked() };
     Ok(match service.exchange.receive(body, &origin).await {
@@ -121,9 +130,8 @@ async fn post(service: &Arc<HttpService>, request: Request<Body>) -> Result<Resp
     })
 }
 
-fn get(service: &Arc<HttpService>, request: Request<Body>) -> Result<Response, Rejected> {
-    let (parts, _) = request.into_parts();
-    let origin = origin(service, &parts, true);
+fn get(service: &Arc<HttpService>, link: &Link, parts: &Parts) -> Result<Response, Rejected> {
+    let origin = origin(service, link, &parts.headers, true);
     if origin.era()? == Era::Modern {
         return Ok(not_allowed("POST, OPTIONS"));
     }
@@ -135,9 +143,8 @@ fn get(service: &Arc<HttpService>, request: Request<Body>) -> Result<Response, R
     Ok(sse::response(events, service.config.http.sse_keepalive_ms))
 }
 
-fn delete(service: &Arc<HttpService>, request: Request<Body>) -> Result<Response, Rejected> {
-    let (parts, _) = request.into_parts();
-    let origin = origin(service, &parts, true);
+fn delete(service: &Arc<HttpService>, link: &Link, parts: &Parts) -> Result<Response, Rejected> {
+    let origin = origin(service, link, &parts.headers, true);
     if origin.era()? == Era::Modern {
         return Ok(not_allowed("POST, OPTIONS"));
     }
@@ -145,23 +152,25 @@ fn delete(service: &Arc<HttpService>, request: Request<Body>) -> Result<Response
     Ok(answer::empty(StatusCode::NO_CONTENT))
 }
 
-fn origin(service: &HttpService, parts: &request::Parts, takes_stream: bool) -> MessageOrigin {
-    let (known, headers) = (&parts.extensions, &parts.headers);
-    let link = known.get::<Link>();
-    let is_tracing = service.exchange.is_tracing();
-    let is_ours = |name: &str| {
-        name.starts_with("mcp-") && name != SESSION_ID.as_str() || is_tracing && name.starts_with("trace")
-    };
-    let ours = headers.iter().filter(|(name, _)| is_ours(name.as_str()));
-    let text = |value: &HeaderValue| String::from_utf8_lossy(value.as_bytes()).into_owned();
+fn origin(service: &HttpService, link: &Link, headers: &HeaderMap, takes_stream: bool) -> MessageOrigin {
+    let (connection, is_tracing) = (link.connection.as_ref(), service.exchange.is_tracing());
+    let (mut session_id, mut ours) = (None, Vec::new());
+    for (name, value) in headers {
+        let name = name.as_str();
+        if name == SESSION_ID.as_str() {
+            session_id = session_id.or(Some(value));
+        } else if name.starts_with("mcp-") || is_tracing && name.starts_with("trace") {
+            ours.push((SmolStr::new(name), SmolStr::new(String::from_utf8_lossy(value.as_bytes()))));
+        }
+    }
     MessageOrigin {
-        address: ClientAddress::of(known),
-        principal: known.get().map_or(&service.anonymous, |principal: &Principal| &principal.0).clone(),
-        session_id: headers.get(SESSION_ID).and_then(|id| id.to_str().ok()).map(ToOwned::to_owned),
-        arrival: link.map(|link| link.0.arrival).unwrap_or_default(),
-        slot: link.map(|link| link.0.slot.clone()),
+        address: link.client,
+        principal: service.anonymous.clone(),
+        session_id: session_id.and_then(|id| id.to_str().ok()).map(ToOwned::to_owned),
+        arrival: connection.map(|connection| connection.arrival).unwrap_or_default(),
+        slot: connection.map(|connection| connection.slot.clone()),
         takes_stream,
-        headers: Some(ours.map(|(name, value)| (name.as_str().to_owned(), text(value))).collect()),
+        headers: Some(ours),
     }
 }
 
@@ -204,7 +213,7 @@ fn not_allowed(methods: &'static str) -> Response {
 }
 
 /// A client that is still connected to a node that drains.
-fn stopping(service: &HttpService) -> Response {
+pub(super) fn stopping(service: &HttpService) -> Response {
     service.exchange.recorder().refused(Refusal::Stopping.name());
     let mut response = answer::refusal(Refusal::Stopping, service.jitter());
     answer::close(&mut response);

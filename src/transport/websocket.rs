@@ -7,11 +7,10 @@ use std::sync::Arc;
 use std::task::Poll;
 use std::time::Duration;
 
-use axum::body::Body;
 use axum::response::Response;
 use bytes::Bytes;
 use futures_util::{SinkExt as _, StreamExt as _};
-use http::{HeaderMap, HeaderValue, Request, StatusCode, header};
+use http::{HeaderMap, HeaderValue, StatusCode, header};
 use tokio::time::{Instant, Sleep, sleep, timeout};
 use tokio_tungstenite::WebSocketStream;
 use tokio_tungstenite::tungstenite::error::CapacityError;
@@ -25,8 +24,8 @@ use super::body::CHARGED_BYTES_MIN;
 use super::body_budget::ChargedBody;
 use super::conversation::{Conversation, Wakeup, idle};
 use super::http::HttpProtocol;
+use super::link::Link;
 use super::{HttpService, answer};
-use crate::client_address::ClientAddress;
 use crate::mcp::RpcError;
 use crate::net::{Socket, Stream, part};
 
@@ -52,12 +51,8 @@ const PARTING_TIME: Duration = Duration::from_secs(1);
 pub(super) struct BecomesWebSocket(Arc<HttpService>, IpAddr);
 
 /// Answers the request to change to a WebSocket; another request gets status 426.
-pub(super) fn accept(service: &Arc<HttpService>, request: &Request<Body>) -> Response {
-    let headers = request.headers();
-    let has = |name, token: &str| {
-        let values = headers.get_all(name).iter().filter_map(|value: &HeaderValue| value.to_str().ok());
-        values.flat_map(|value| value.split(',')).any(|one| one.trim().eq_ignore_ascii_case(token))
-    };
+pub(super) fn accept(service: &Arc<HttpService>, link: &Link, headers: &HeaderMap) -> Response {
+    let has = |name, token| answer::has_token(headers, name, token);
     let key = headers.get(header::SEC_WEBSOCKET_KEY).filter(|_| {
         has(header::UPGRADE, "websocket")
             && has(header::CONNECTION, "upgrade")
@@ -79,9 +74,7 @@ pub(super) fn accept(service: &Arc<HttpService>, request: &Request<Body>) -> Res
     if has(header::SEC_WEBSOCKET_PROTOCOL, SUBPROTOCOL) {
         response.headers_mut().insert(header::SEC_WEBSOCKET_PROTOCOL, HeaderValue::from_static(SUBPROTOCOL));
     }
-    response
-        .extensions_mut()
-        .insert(BecomesWebSocket(service.clone(), ClientAddress::of(request.extensions())));
+    response.extensions_mut().insert(BecomesWebSocket(service.clone(), link.client));
     response
 }
 
@@ -104,14 +97,11 @@ impl WebSocket {
         WebSocket { service, http, address }
     }
 
-    /// Serves the client until one of both ends the connection. `read` was read too far from `socket`.
-    pub(super) fn serve(
-        self,
-        (mut socket, read): (Socket<Stream>, Bytes),
-    ) -> impl Future<Output = ()> + Send {
+    /// Serves the client until one of both ends the connection.
+    pub(super) fn serve(self, mut socket: Box<Socket<Stream>>) -> impl Future<Output = ()> + Send {
         let counted = self.service.exchange.recorder().turned_to("websocket");
         async move {
-            match self.converse(&mut socket, read).await {
+            match self.converse(&mut socket).await {
                 Ok(()) => Box::pin(part(&mut socket)).await,
                 Err(error) => tracing::debug!(%error, address = %self.address, "a WebSocket ended"),
             }
@@ -119,16 +109,14 @@ impl WebSocket {
         }
     }
 
-    async fn converse(&self, socket: &mut Socket<Stream>, read: Bytes) -> Result<(), Error> {
+    async fn converse(&self, socket: &mut Socket<Stream>) -> Result<(), Error> {
         let connection = socket.connection().clone();
         let mut leaves = pin!(connection.activity.leaves());
         let (mut silence, mut client) = (Silence::new(), None::<Box<Conversation>>);
-        let (mut wakeup, mut read) = (Wakeup::Arrived, Some(read));
+        let mut wakeup = Wakeup::Arrived;
         loop {
             let busy = async {
-                // A copy, as these bytes lie in a buffer of 8 KB.
-                let read = read.take().map(|read| read.to_vec()).unwrap_or_default();
-                let mut frames = Frames::new(self, socket, read).await;
+                let mut frames = Frames::new(self, socket).await;
                 let new = || Box::new(Conversation::new(&self.service, self.address, connection.clone()));
                 let mut conversation = client.take().unwrap_or_else(new);
                 let code = frames.serve(&mut conversation, leaves.as_mut(), &mut silence, wakeup).await?;
@@ -196,7 +184,7 @@ struct Frames<'a> {
 }
 
 impl<'a> Frames<'a> {
-    async fn new(websocket: &'a WebSocket, socket: &'a mut Socket<Stream>, read: Vec<u8>) -> Frames<'a> {
+    async fn new(websocket: &'a WebSocket, socket: &'a mut Socket<Stream>) -> Frames<'a> {
         let bytes_max = websocket.service.config.http.body_bytes_max;
         let config = WebSocketConfig::default()
             .read_buffer_size(READ_BYTES)
@@ -204,11 +192,10 @@ impl<'a> Frames<'a> {
             .max_write_buffer_size(4 * FRAME_BYTES)
             .max_message_size(Some(bytes_max))
             .max_frame_size(Some(bytes_max));
-        let rest = read.len();
         // Those of the request by HTTP.
         socket.take_arrived();
-        let stream = WebSocketStream::from_partially_read(socket, read, Role::Server, Some(config)).await;
-        Frames { stream, websocket, charged: None, rest }
+        let stream = WebSocketStream::from_raw_socket(socket, Role::Server, Some(config)).await;
+        Frames { stream, websocket, charged: None, rest: 0 }
     }
 
     /// Handles `wakeup`, then serves what arrives until there is nothing left to do for now. Returns the code

@@ -19,6 +19,7 @@ use crate::mcp::{
     encode_notification,
 };
 use crate::refusal::Refusal;
+use crate::timer::Deadline;
 
 use super::bridge;
 use super::catalog::CatalogStore;
@@ -250,7 +251,7 @@ impl UpstreamState {
         tokio::select! {
             answer = work => answer,
             () = responder.cancelled().cancelled() => Err(RpcError::internal("the request was cancelled")),
-            () = tokio::time::sleep(longest) => {
+            () = Deadline::after(longest) => {
                 let why = format!("no answer within {} ms", self.options.call_max_ms);
                 Err(self.fault(&request.method, &why))
             }

@@ -18,6 +18,7 @@ mod idle;
 mod legacy;
 mod limits;
 mod modern;
+mod parked;
 mod proxies;
 mod rates;
 mod refusals;

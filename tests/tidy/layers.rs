@@ -16,7 +16,19 @@ const ROWS: &[(u8, &[&str])] = &[
     (1, &["api", "host_check", "mcp"]),
     (
         0,
-        &["causes", "client_address", "clock", "drain", "memory", "random", "refusal", "telemetry", "config"],
+        &[
+            "causes",
+            "client_address",
+            "clock",
+            "drain",
+            "memory",
+            "queue",
+            "random",
+            "refusal",
+            "telemetry",
+            "timer",
+            "config",
+        ],
     ),
 ];
 

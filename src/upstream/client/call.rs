@@ -13,6 +13,7 @@ use crate::mcp::{
     Caller, Era, Id, Message, Method, Notification, RawJson, RawObject, Request, Responder, Response,
     encode_call, raw,
 };
+use crate::timer::Deadline;
 use crate::upstream::failure::Failure;
 use crate::upstream::permits::RequestPermit;
 use crate::upstream::transport::{Incoming, IncomingStream};
@@ -102,7 +103,7 @@ impl McpClient {
                 reply = replies.next() => reply,
                 () = forwarder.drive(), if asking => continue,
                 () = responder.answered(), if is_asked => continue,
-                () = tokio::time::sleep(silence), if !asking => return Err(Failure::Late(silence)),
+                () = Deadline::after(silence), if !asking => return Err(Failure::Late(silence)),
             };
             match pending.take(reply)? {
                 Incoming::Message(bytes) => {

@@ -5,10 +5,9 @@
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 
-use tokio::sync::mpsc;
-
 use super::forwarder::Inbound;
 use crate::mcp::RawJson;
+use crate::queue::{self, QueueReceiver, QueueSender};
 
 /// Messages that may wait for one running request.
 const INBOX_MAX: usize = 1_024;
@@ -18,7 +17,7 @@ const INBOX_BYTES_MAX: usize = 4 * 1024 * 1024;
 /// Puts messages in; never waits.
 #[derive(Clone)]
 pub(super) struct InboxSender {
-    sender: mpsc::Sender<Inbound>,
+    sender: QueueSender<Inbound>,
     waiting_bytes: Arc<AtomicUsize>,
     /// The client's progress token.
     pub(super) token: Option<RawJson>,
@@ -26,13 +25,13 @@ pub(super) struct InboxSender {
 
 /// Takes messages out.
 pub(super) struct Inbox {
-    receiver: mpsc::Receiver<Inbound>,
+    receiver: QueueReceiver<Inbound>,
     waiting_bytes: Arc<AtomicUsize>,
 }
 
 /// An empty inbox for a request with the client's progress token `token`.
 pub(super) fn inbox(token: Option<RawJson>) -> (InboxSender, Inbox) {
-    let (sender, receiver) = mpsc::channel(INBOX_MAX);
+    let (sender, receiver) = queue::bounded(INBOX_MAX);
     let waiting_bytes = Arc::new(AtomicUsize::new(0));
     (InboxSender { sender, waiting_bytes: waiting_bytes.clone(), token }, Inbox { receiver, waiting_bytes })
 }
@@ -43,7 +42,7 @@ impl InboxSender {
         let bytes = inbound.weight();
         let before = self.waiting_bytes.fetch_add(bytes, Ordering::Relaxed);
         let fits = before == 0 || before + bytes <= INBOX_BYTES_MAX;
-        let put = fits && self.sender.try_send(inbound.detached()).is_ok();
+        let put = fits && self.sender.try_send(inbound.detached());
         if !put {
             self.waiting_bytes.fetch_sub(bytes, Ordering::Relaxed);
         }
@@ -62,7 +61,7 @@ impl Inbox {
 
     /// A message that is already there.
     pub(super) fn ready(&mut self) -> Option<Inbound> {
-        self.receiver.try_recv().ok().map(|inbound| self.count_out(inbound))
+        self.receiver.try_recv().map(|inbound| self.count_out(inbound))
     }
 
     fn count_out(&self, inbound: Inbound) -> Inbound {
