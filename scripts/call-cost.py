@@ -12,62 +12,21 @@ Example: scripts/call-cost.py speed --payload 100000 --node old/erlmcp-node --no
 
 import argparse
 import collections
+import concurrent.futures
 import contextlib
 import json
 import pathlib
-import random
 import re
 import resource
 import shutil
-import signal
 import socket
 import statistics
 import subprocess
 import sys
 import tempfile
 import time
-import urllib.request
 
-ROOT = pathlib.Path(__file__).resolve().parent.parent
-RELEASE = ROOT / "target" / "release"
-MODERN, LEGACY = "2026-07-28", "2025-11-25"
-META = {"io.modelcontextprotocol/protocolVersion": MODERN, "io.modelcontextprotocol/clientCapabilities": {}}
-# The allocator gives free memory back to the system within ten seconds.
-SETTLE_S = 13
-
-Server = collections.namedtuple("Server", "pid port tool")
-
-
-@contextlib.contextmanager
-def running(command, **pipes):
-    process = subprocess.Popen(list(map(str, command)), text=True, **pipes)
-    try:
-        yield process
-    finally:
-        process.send_signal(signal.SIGTERM)
-        process.wait()
-
-
-@contextlib.contextmanager
-def node(program, upstream=None, under=()):
-    """A cluster of one node, with `upstream` behind it. `under` is a command that runs it."""
-    port = random.randrange(10_000, 30_000)
-    with tempfile.TemporaryDirectory() as folder, open(f"{folder}/log", "w+") as log:
-        config = f"[cluster]\nport_base = {port}\n[drain]\nnotice_ms = 0\n"
-        if upstream:
-            config += f'[[upstream]]\nname = "far"\nprefix = "far"\nurl = "http://127.0.0.1:{upstream.port}/mcp"\n'
-        pathlib.Path(folder, "own.toml").write_text(config)
-        command = [*under, program, "start", "--init", "--id", 1, "--data-dir", "data"]
-        command += ["--config", ROOT / "config/bench.toml", "--config", "own.toml"]
-        with running(command, cwd=folder, stdout=log, stderr=log) as process:
-            for _ in range(1200):
-                with contextlib.suppress(OSError):
-                    urllib.request.urlopen(f"http://127.0.0.1:{port}/readyz").close()
-                    break
-                if process.poll() is not None:
-                    sys.exit(f"{program} did not start:\n{pathlib.Path(log.name).read_text()[-2000:]}")
-                time.sleep(0.05)
-            yield Server(process.pid, port, "far__echo" if upstream else "echo")
+from measured_node import LEGACY, META, MODERN, RELEASE, VALGRIND, Server, build, exchange, message, node, request, running
 
 
 @contextlib.contextmanager
@@ -167,7 +126,7 @@ def table(options):
             def counted(*tool):
                 """Calls and output of a short and of a long run. Their difference leaves out the start."""
                 for seconds in (1, 4):
-                    with node(program, far, ["valgrind", "--fair-sched=yes", *tool]) as near:
+                    with node(program, far, [*VALGRIND, *tool]) as near:
                         calls = load(options, near, seconds=seconds)["requests"]
                     yield calls, out.read_text(errors="replace")
 
@@ -180,27 +139,6 @@ def table(options):
             modules = long[0] - short[0]
             figures["instructions"] = modules.total() / (many - few)
             yield figures | {f"  in {name}": count / (many - few) for name, count in modules.most_common(14)}
-
-
-def message(method, **params):
-    return json.dumps({"jsonrpc": "2.0", "id": 1, "method": method, "params": params})
-
-
-def request(path, body="", **headers):
-    headers |= {"host": "localhost", "content_type": "application/json", "content_length": len(body)}
-    head = "".join(f"{name.replace('_', '-')}: {value}\r\n" for name, value in headers.items())
-    return f"{'POST' if body else 'GET'} {path} HTTP/1.1\r\n{head}\r\n{body}".encode()
-
-
-def exchange(client, sent, until):
-    """Sends bytes, and reads until a pattern matches."""
-    client.sendall(sent)
-    read = ""
-    while not (found := re.search(until, read, re.DOTALL)):
-        part = client.recv(65536)
-        assert part, f"the node closed the connection: {read}"
-        read += part.decode(errors="replace")
-    return found
 
 
 CALL = message("tools/call", name="echo", arguments={"text": "hello"}, _meta=META)
@@ -244,6 +182,7 @@ def memory_kb(pid):
 
 
 def idle_kind(options, program, kind):
+    print(f"{kind} ...", file=sys.stderr)
     with node(program) as server, contextlib.ExitStack() as stack:
         connect = lambda: stack.enter_context(socket.create_connection(("127.0.0.1", server.port), timeout=30))
         other, sessions = connect(), [None] * options.connections
@@ -252,12 +191,12 @@ def idle_kind(options, program, kind):
             hello = request("/mcp", message("initialize", protocolVersion=LEGACY))
             sessions = [exchange(other, hello, r"mcp-session-id: (\S+)\r.*}$")[1] for _ in sessions]
         # Memory that the start has freed must not hide that of the connections.
-        time.sleep(SETTLE_S)
+        time.sleep(options.settle)
         before, clients = memory_kb(server.pid), []
         for session in sessions:
             clients.append(connect())
             KINDS[kind](clients[-1], other, session)
-        time.sleep(SETTLE_S)
+        time.sleep(options.settle)
         figures = {f"{kind}: KB each": (memory_kb(server.pid) - before) / len(clients)}
         if kind == "HTTP":
             first, active = [], []
@@ -275,11 +214,9 @@ def idle_kind(options, program, kind):
 def idle(options):
     resource.setrlimit(resource.RLIMIT_NOFILE, [resource.getrlimit(resource.RLIMIT_NOFILE)[1]] * 2)
     for program in options.node:
-        figures = {}
-        for kind in KINDS:
-            print(f"{kind} ...", file=sys.stderr)
-            figures |= idle_kind(options, program, kind)
-        yield figures
+        with concurrent.futures.ThreadPoolExecutor(len(KINDS) if options.at_once else 1) as pool:
+            kinds = list(pool.map(lambda kind: idle_kind(options, program, kind), KINDS))
+        yield {name: value for figures in kinds for name, value in figures.items()}
 
 
 def main():
@@ -292,13 +229,14 @@ def main():
     add("--era", choices=[MODERN, LEGACY], default=MODERN, help="protocol revision of the clients")
     add("--runs", type=int, default=5, help="speed: runs of 2 s, of which the median is shown (5)")
     add("--connections", type=int, default=10_000, help="idle: connections of each kind (10000)")
+    add("--settle", type=float, default=13, help="idle: seconds for the allocator to return free memory (13)")
+    add("--at-once", action="store_true", help="idle: all kinds at the same time, which disturbs the latencies")
     add("--json", action="store_true", help="print the figures as JSON, one object for each program")
     options = parser.parse_args()
     if options.what == "table" and not (shutil.which("valgrind") and shutil.which("strace")):
         sys.exit("the table needs the programs valgrind and strace; install their packages")
     if not options.node:
-        subprocess.run(["cargo", "build", "--release", "-p", "erlmcp-node", "-p", "erlmcp-load"], cwd=ROOT, check=True)
-        options.node = [RELEASE / "erlmcp-node"]
+        options.node = [build()]
     columns = list({"speed": speed, "table": table, "idle": idle}[options.what](options))
     if options.json:
         return print(json.dumps(columns))

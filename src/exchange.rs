@@ -107,6 +107,8 @@ pub enum Reply {
     Nothing,
     /// An answer that is ready.
     Response(EncodedResponse),
+    /// The parts of a response with a list, whose bytes all clients share.
+    List([Bytes; 3]),
     /// This, and from now on there is a session.
     Opened(EncodedResponse, Arc<Session>),
     /// The answers to several requests that came together, in their order.
@@ -151,7 +153,7 @@ impl Exchange {
     /// Serves what a client sent: one message, or several in revisions that allow it.
     pub async fn receive(self: &Arc<Self>, frame: Bytes, from: &MessageOrigin) -> Reply {
         let reply = match self.read_batch(&frame, from) {
-            Ok(Some(messages)) => return self.serve_batch(messages, from).await,
+            Ok(Some(messages)) => return Box::pin(self.serve_batch(messages, from)).await,
             Ok(None) => self.receive_one(frame, from).await,
             Err(rejected) => Err(rejected),
         };
@@ -219,7 +221,9 @@ impl Exchange {
         let error_code = match &reply {
             Err(rejected) => Some(rejected.fault.code),
             Ok(Reply::Response(outcome) | Reply::Opened(outcome, _)) => outcome.error_code,
-            Ok(Reply::Nothing | Reply::Batch(_) | Reply::Events(_) | Reply::Cancelled(_)) => None,
+            Ok(
+                Reply::Nothing | Reply::List(_) | Reply::Batch(_) | Reply::Events(_) | Reply::Cancelled(_),
+            ) => None,
         };
         if let (Some(span), Some(code)) = (span, error_code) {
             span.fail(code.to_string());

@@ -23,12 +23,14 @@ mod rpc_error;
 mod scan;
 mod task;
 
-pub use answer::{INPUT_REQUIRED, add_cache_meta, add_server_meta, input_required, is_tool_error};
+pub use answer::{
+    INPUT_REQUIRED, add_cache_meta, add_server_meta, input_required, is_tool_error, text_result,
+};
 pub use caller::{ANONYMOUS, Caller, ClientCapabilities, SessionPort};
 pub use catalog::{Catalog, Item, List, ListKind, ServerCapabilities};
 pub use encode::{
     encode_call, encode_error, encode_error_without_id, encode_modern_result, encode_notification,
-    encode_request, encode_result,
+    encode_request, encode_result, encode_result_parts, one_line,
 };
 pub use envelope::{Message, Notification, Request, Response, parse, split_batch};
 pub use era::{Era, LEGACY_LATEST, MODERN_LATEST, Version};

@@ -91,7 +91,6 @@ impl<F: Future> Future for SharedTimer<F> {
             OuterPoll(POLLED.replace(Some(TimerPoll { waker: cx.waker().data(), now, earliest: None })));
         let polled = this.future.poll(cx);
         let Some(earliest) = POLLED.get().and_then(|poll| poll.earliest) else {
-            *this.timer = None;
             return polled;
         };
         let timer = this.timer.get_or_insert_with(|| Box::pin(sleep_until(earliest)));

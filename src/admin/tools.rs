@@ -11,7 +11,7 @@ use super::status::StatusSource;
 use crate::api::Status;
 use crate::mcp::{
     CallResult, Caller, Catalog, Era, Event, Item, List, Method, Notification, Provider, RawJson, RawObject,
-    Request, Responder, RpcError, Served, ServerCapabilities, raw,
+    Request, Responder, RpcError, Served, ServerCapabilities, raw, text_result,
 };
 
 const ECHO: &str = "echo";
@@ -115,13 +115,14 @@ fn answer(request: &Request, era: Era, status: impl FnOnce() -> Status) -> CallR
 /// `isError`, which the model can read and correct.
 fn call(params: &RawObject, status: impl FnOnce() -> Status) -> CallResult {
     let name = params.required("name")?;
-    let arguments = params.read::<RawObject>("arguments");
+    let arguments = params.present("arguments").map_or_else(|| Ok(RawObject::new()), RawJson::to_object);
     let arguments = arguments.map_err(|_| RpcError::invalid_params("arguments must be an object"))?;
     Ok(match &*name {
-        ECHO => match arguments.unwrap_or_default().required("text") {
-            Ok(text) => raw(&json!({ "content": content(&text) })),
-            Err(RpcError { message, .. }) => {
-                raw(&json!({ "content": content(&format!("invalid arguments: {message}")), "isError": true }))
+        ECHO => match arguments.get("text").filter(|text| text.text().is_some()) {
+            Some(text) => text_result(text),
+            None => {
+                let why = "invalid arguments: text is missing or not a string";
+                raw(&json!({ "content": content(why), "isError": true }))
             }
         },
         // For a model the sums over all nodes are enough.

@@ -56,6 +56,7 @@ impl Exchange {
             match reply {
                 Reply::Events(events) => Some(events.result().await.body),
                 Reply::Response(outcome) | Reply::Opened(outcome, _) => Some(outcome.body),
+                Reply::List(parts) => Some(parts.concat().into()),
                 Reply::Nothing | Reply::Batch(_) | Reply::Cancelled(_) => None,
             }
         }));

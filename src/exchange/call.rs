@@ -30,8 +30,6 @@ pub(super) struct PendingCall {
     frames: Outbox,
     log_level: Option<LogLevel>,
     outcome: Option<EncodedResponse>,
-    /// Whether the answer is always a stream.
-    is_listening: bool,
     _held: Option<Box<dyn Any + Send>>,
     _cancel: tokio_util::sync::DropGuard,
 }
@@ -44,31 +42,12 @@ impl PendingCall {
         log_level: Option<LogLevel>,
         cancelled: CancellationToken,
     ) -> PendingCall {
-        PendingCall {
-            work,
-            frames,
-            log_level,
-            outcome: None,
-            is_listening: false,
-            _held: None,
-            _cancel: cancelled.drop_guard(),
-        }
-    }
-
-    /// A call whose stream stays open until the client or the node ends it.
-    pub(super) fn listening(mut self) -> PendingCall {
-        self.is_listening = true;
-        self
+        PendingCall { work, frames, log_level, outcome: None, _held: None, _cancel: cancelled.drop_guard() }
     }
 
     /// Keeps a value alive until the call ends.
     pub(super) fn hold(&mut self, held: Box<dyn Any + Send>) {
         self._held = Some(held);
-    }
-
-    /// Whether the answer is always a stream.
-    pub(super) fn is_listening(&self) -> bool {
-        self.is_listening
     }
 
     /// The next message. Dropping the future loses nothing.

@@ -14,8 +14,9 @@ use futures_util::stream::{self, Stream};
 use tokio::sync::mpsc;
 use tokio_util::sync::CancellationToken;
 
+use super::listen::Listening;
 use super::{EncodedResponse, Exchange, MessageOrigin, PendingCall, Rejected, StreamItem};
-use crate::mcp::{Id, Outbound, RpcError, Version};
+use crate::mcp::{Id, Outbound, Request, RpcError, Version};
 use crate::session::{EventId, LoggedEvent, OWN_STREAM, Reader, Session};
 use crate::timer::Deadline;
 
@@ -69,6 +70,7 @@ enum EventSource {
     Running(mpsc::Receiver<StreamEvent>),
     Legacy(Unbroken),
     Session(LogReader),
+    Listen(Box<Listening>),
     Over,
 }
 
@@ -77,16 +79,14 @@ enum EventSource {
 struct Unbroken {
     call: Option<PendingCall>,
     session: Arc<Session>,
-    request: Id,
-    /// Hash of the request.
-    hash: u64,
+    request: Arc<Request>,
 }
 
 impl Drop for Unbroken {
     fn drop(&mut self) {
         let Some(mut call) = self.call.take() else { return };
         let session = self.session.clone();
-        let stream = session.keep_answer(self.request.clone(), self.hash);
+        let stream = session.keep_answer(self.request.id.clone(), self.request.fingerprint());
         self.session.spawn(async move {
             let answer = LoggedEvent::Message(call.result().await.body);
             session.write(stream, answer, true).await;
@@ -107,11 +107,11 @@ struct LogReader {
 
 impl Exchange {
     /// Events of a call, in its session if there is one.
-    pub(super) fn events(&self, call: PendingCall, session: Option<(Arc<Session>, Id, u64)>) -> Events {
+    pub(super) fn events(&self, call: PendingCall, session: Option<(Arc<Session>, Arc<Request>)>) -> Events {
         let http = &self.config.http;
         let (source, soon_ms) = match session {
-            Some((session, request, hash)) => {
-                let unbroken = Unbroken { call: Some(call), session, request, hash };
+            Some((session, request)) => {
+                let unbroken = Unbroken { call: Some(call), session, request };
                 (EventSource::Legacy(unbroken), http.sse_after_ms)
             }
             None => (EventSource::Modern(call), http.sse_keepalive_ms),
@@ -173,13 +173,22 @@ impl Exchange {
     }
 }
 
+impl From<Listening> for Events {
+    fn from(listening: Listening) -> Events {
+        Events { source: EventSource::Listen(Box::new(listening)), soon: Duration::ZERO, id: None }
+    }
+}
+
 impl Events {
     /// The call, unless its messages take another way.
     fn call(&mut self) -> Option<&mut PendingCall> {
         match &mut self.source {
             EventSource::Modern(call) => Some(call),
             EventSource::Legacy(unbroken) => unbroken.call.as_mut(),
-            EventSource::Running(_) | EventSource::Session(_) | EventSource::Over => None,
+            EventSource::Running(_)
+            | EventSource::Session(_)
+            | EventSource::Listen(_)
+            | EventSource::Over => None,
         }
     }
 
@@ -199,7 +208,7 @@ impl Events {
     #[must_use]
     pub fn is_endless(&self) -> bool {
         match &self.source {
-            EventSource::Modern(call) => call.is_listening(),
+            EventSource::Listen(_) => true,
             EventSource::Session(log) => log.drain.is_some(),
             _ => false,
         }
@@ -209,6 +218,8 @@ impl Events {
     pub fn hold(&mut self, held: Box<dyn Any + Send>) {
         if let Some(call) = self.call() {
             call.hold(held);
+        } else if let EventSource::Listen(listening) = &mut self.source {
+            listening.held = Some(held);
         }
     }
 
@@ -217,7 +228,7 @@ impl Events {
     pub async fn soon(&mut self) -> Option<EncodedResponse> {
         let is_legacy = matches!(self.source, EventSource::Legacy(_));
         let mut quiet = Deadline::after(self.soon);
-        let call = self.call().filter(|call| !call.is_listening())?;
+        let call = self.call()?;
         let first = loop {
             tokio::select! {
                 biased;
@@ -255,7 +266,7 @@ impl Events {
             EventSource::Legacy(mut unbroken) => {
                 let Some(call) = unbroken.call.take() else { return };
                 let session = unbroken.session.clone();
-                let reader = session.open_stream(unbroken.request.clone());
+                let reader = session.open_stream(unbroken.request.id.clone());
                 session.spawn(record(call, first, session.clone(), reader.stream()));
                 EventSource::Session(LogReader::new(reader, None))
             }
@@ -277,6 +288,7 @@ impl Events {
             let item = match &mut self.source {
                 EventSource::Running(events) => return events.recv().await,
                 EventSource::Session(log) => return log.next().await,
+                EventSource::Listen(listening) => return listening.next().await.map(StreamEvent::plain),
                 _ => self.call()?.next().await,
             };
             if matches!(item, StreamItem::Done(_)) {

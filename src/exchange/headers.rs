@@ -27,7 +27,7 @@ pub(super) fn single<'a>(headers: &'a [(SmolStr, SmolStr)], name: &str) -> Resul
     if !value.bytes().all(|byte| matches!(byte, b' '..=b'~' | b'\t')) {
         return Err(mismatch(format!("{name} has characters that are not ASCII")));
     }
-    Ok(Some(value.trim_matches([' ', '\t'])))
+    Ok(Some(value.trim_ascii()))
 }
 
 /// Checks `Mcp-Method`, `Mcp-Name` and the `Mcp-Param-*` headers of a modern request.

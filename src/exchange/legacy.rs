@@ -1,6 +1,5 @@
 //! Legacy requests and notifications. The session holds what modern requests repeat each time.
 
-use std::hash::{DefaultHasher, Hash as _, Hasher as _};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -48,13 +47,9 @@ impl Exchange {
         if let Routing::List(kind) = method.routing()
             && is_offered()
         {
-            return Ok(Reply::Response(EncodedResponse {
-                status: 200,
-                ..self.list(Era::Legacy, kind, &request)
-            }));
+            return Ok(self.list(Era::Legacy, kind, &request));
         }
-        let hash = hash_of(&request);
-        if let Some(reader) = session.answer_again(&request.id, hash) {
+        if let Some(reader) = session.answer_again(&request.id, || request.fingerprint()) {
             return Ok(Reply::Events(Exchange::answer_again(reader)));
         }
         let running = session.begin(&request.id).map_err(|not| {
@@ -70,17 +65,17 @@ impl Exchange {
         let cancelled = running.cancelled().clone();
         let (responder, frames) = Responder::new(Some(session.asks().clone()), cancelled.clone());
         let log_level = session.log_level().or(Some(LogLevel::Debug));
-        let (logged, id) = (log_span(&request), request.id.clone());
-        let work = self.clone().work_legacy(request, session.clone(), running, responder, slot);
+        let (logged, request) = (log_span(&request), Arc::new(request));
+        let work = self.clone().work_legacy(request.clone(), session.clone(), running, responder, slot);
         let work = Box::pin(work.instrument(logged));
         Ok(Reply::Events(
-            self.events(PendingCall::new(work, frames, log_level, cancelled), Some((session, id, hash))),
+            self.events(PendingCall::new(work, frames, log_level, cancelled), Some((session, request))),
         ))
     }
 
     async fn work_legacy(
         self: Arc<Self>,
-        request: Request,
+        request: Arc<Request>,
         session: Arc<Session>,
         running: RunningRequest,
         responder: Responder,
@@ -94,7 +89,7 @@ impl Exchange {
             biased;
             () = running.cancelled().cancelled() => Err(RpcError::new(code::CANCELLED, "request cancelled")),
             served = self.serve_in_session(&request, &session, &caller, &responder) => served,
-            () = lost(slot) => Err(self.cut_off(&request, &caller)),
+            () = lost(slot.as_deref()) => Err(self.cut_off(&request, &caller)),
         };
         end_span(&request, &served);
         let outcome = match served {
@@ -268,16 +263,8 @@ impl Exchange {
     }
 }
 
-/// Hash by which a request is recognised that is sent again.
-fn hash_of(request: &Request) -> u64 {
-    let mut hasher = DefaultHasher::new();
-    request.method.hash(&mut hasher);
-    request.params.iter().for_each(|(key, value)| (key, value.get()).hash(&mut hasher));
-    hasher.finish()
-}
-
 /// Resolves when the connection of a request is about to be closed, as its node may not keep it.
-pub(super) async fn lost(slot: Option<Arc<Slot>>) {
+pub(super) async fn lost(slot: Option<&Slot>) {
     match slot {
         Some(slot) => slot.lost().await,
         None => std::future::pending().await,

@@ -5,10 +5,13 @@
 //! notification. If a provider accepts a subscription only after the acknowledgement, the client is notified
 //! that the resource may have changed.
 
-use std::collections::{HashMap, HashSet};
+use std::any::Any;
+use std::collections::{HashMap, HashSet, VecDeque};
 use std::sync::Arc;
 use std::time::Duration;
 
+use bytes::Bytes;
+use futures_util::future::OptionFuture;
 use tokio::sync::broadcast::error::RecvError;
 use tokio::sync::{OwnedSemaphorePermit, broadcast, watch};
 
@@ -16,13 +19,14 @@ use super::answer::refused;
 use super::changes::Versions;
 use super::legacy::lost;
 use super::subscription_guard::SubscriptionGuard;
-use super::{EncodedResponse, Exchange, bounds, capabilities};
+use super::{Exchange, bounds, capabilities};
 use crate::admission::Slot;
 use crate::mcp::{
-    Caller, Catalog, Disconnected, Era, Event, Id, ListKind, Method, RawJson, RawObject, Request, Responder,
-    RpcError, TaskName, add_server_meta, encode_notification, raw,
+    Caller, Catalog, Era, Event, Id, ListKind, Method, RawJson, RawObject, Request, RpcError, TaskName,
+    encode_modern_result, encode_notification, raw,
 };
 use crate::refusal::Refusal;
+use crate::timer::Deadline;
 
 /// Open `subscriptions/listen` streams on a node: as many as sessions, which they stand for.
 pub const LISTENERS_MAX: usize = 100_000;
@@ -33,13 +37,12 @@ const SUBSCRIPTION_ID: &str = "io.modelcontextprotocol/subscriptionId";
 /// The lists that a filter has a flag for.
 const FLAGGED: [ListKind; 3] = [ListKind::Tools, ListKind::Prompts, ListKind::Resources];
 
-/// Accepted changes for which a client listens.
+/// Changes for which a client listens.
 #[derive(Debug, Default)]
 struct Filter {
     lists: Vec<ListKind>,
     uris: HashSet<String>,
-    /// By the task, the id that the client gave.
-    tasks: HashMap<TaskName, String>,
+    tasks: HashSet<String>,
 }
 
 /// Time for which the acknowledgement waits for the providers of the resources.
@@ -47,32 +50,85 @@ const ACKNOWLEDGE_WITHIN: Duration = Duration::from_millis(500);
 
 /// One open listening stream.
 pub(super) struct Listening {
+    exchange: Arc<Exchange>,
     id: Id,
-    filter: Filter,
+    slot: Option<Arc<Slot>>,
+    lists: Vec<ListKind>,
     catalog: watch::Receiver<Arc<Catalog>>,
-    events: Option<broadcast::Receiver<Event>>,
+    /// Versions of the lists that the client knows; `None` before the acknowledgement.
+    seen: Option<Versions>,
+    /// Most clients listen only for lists.
+    named: Option<Box<NamedChanges>>,
+    /// Notifications about the last change that are not sent yet.
+    unsent: VecDeque<(Method, RawObject)>,
+    /// Counts the memory of a long request as long as the stream lasts.
+    pub(super) held: Option<Box<dyn Any + Send>>,
+    /// `None` after the last message.
+    permit: Option<OwnedSemaphorePermit>,
+}
+
+/// The resources and tasks for which a client listens.
+struct NamedChanges {
+    caller: Caller,
+    uris: HashSet<String>,
+    /// By the task, the id that the client gave.
+    tasks: HashMap<TaskName, String>,
+    events: broadcast::Receiver<Event>,
     subscription: Option<SubscriptionGuard>,
-    _permit: OwnedSemaphorePermit,
+    /// Subscriptions that are being made, and the end of the wait for them.
+    subscribing: Option<(SubscriptionGuard, Deadline)>,
+}
+
+/// Something that a client may have to be notified of.
+enum NamedChange {
+    /// The subscriptions are made, or have taken too long.
+    Subscribed,
+    /// Events were missed, so anything may have changed.
+    Missed,
+    Event(Event),
 }
 
 /// Reads the filter and takes a slot for a listener.
 ///
 /// # Errors
 /// -32602 for a malformed filter; the refusal if there are too many listeners.
-pub(super) fn open(exchange: &Exchange, request: &Request, caller: &Caller) -> Result<Listening, RpcError> {
+pub(super) fn open(
+    exchange: &Arc<Exchange>,
+    request: &Request,
+    caller: Caller,
+    slot: Option<Arc<Slot>>,
+) -> Result<Listening, RpcError> {
     let mut catalog = exchange.router.catalog(Era::Modern);
-    let (mut filter, tasks) = read(request, &catalog.borrow_and_update())?;
-    let own = |id: String| Some((exchange.router.task(caller, &id)?, id));
-    filter.tasks = tasks.into_iter().filter_map(own).collect();
+    let Filter { lists, uris, tasks } = read(request, &catalog.borrow_and_update())?;
+    let own = |id: String| Some((exchange.router.task(&caller, &id)?, id));
+    let tasks: HashMap<_, _> = tasks.into_iter().filter_map(own).collect();
     let permit = exchange.listeners.clone().try_acquire_owned();
-    let permit = permit.map_err(|_| refused(Refusal::ListenersFull))?;
-    let wants_events = !filter.uris.is_empty() || !filter.tasks.is_empty();
-    let events = wants_events.then(|| exchange.router.events());
-    Ok(Listening { id: request.id.clone(), filter, catalog, events, subscription: None, _permit: permit })
+    let permit = Some(permit.map_err(|_| refused(Refusal::ListenersFull))?);
+    let named = (!uris.is_empty() || !tasks.is_empty()).then(|| {
+        let (caller, events) = (caller.detached(), exchange.router.events());
+        Box::new(NamedChanges { caller, uris, tasks, events, subscription: None, subscribing: None })
+    });
+    let (id, unsent) = (request.id.clone(), VecDeque::new());
+    let mut listening = Listening {
+        exchange: exchange.clone(),
+        id,
+        slot,
+        lists,
+        catalog,
+        seen: None,
+        named,
+        unsent,
+        held: None,
+        permit,
+    };
+    if !listening.named.as_mut().is_some_and(|named| named.subscribe(exchange)) {
+        listening.acknowledge();
+    }
+    Ok(listening)
 }
 
-/// The filter without its tasks, and the task ids that are wanted.
-fn read(request: &Request, catalog: &Catalog) -> Result<(Filter, HashSet<String>), RpcError> {
+/// The part of the requested filter that the catalog offers.
+fn read(request: &Request, catalog: &Catalog) -> Result<Filter, RpcError> {
     let bad = |what: String| RpcError::invalid_params(format!("params.notifications{what}")).with_status(400);
     let wanted =
         request.params.read::<RawObject>("notifications").map_err(|error| bad(format!(": {error}")))?;
@@ -98,180 +154,124 @@ fn read(request: &Request, catalog: &Catalog) -> Result<(Filter, HashSet<String>
     if capabilities::has_flag(catalog, "resources", "subscribe") {
         filter.uris = uris;
     }
-    Ok((filter, tasks))
-}
-
-impl Filter {
-    /// As it is acknowledged.
-    fn to_raw(&self) -> RawJson {
-        let mut honoured = RawObject::new();
-        for kind in FLAGGED {
-            if self.lists.contains(&kind) {
-                honoured.set(kind.filter(), raw(&true));
-            }
-        }
-        let (uris, tasks) = (self.uris.iter().collect(), self.tasks.values().collect());
-        for (member, names) in [("resourceSubscriptions", uris), ("taskIds", tasks)] {
-            let mut names: Vec<&String> = names;
-            if !names.is_empty() {
-                names.sort_unstable();
-                honoured.set(member, raw(&names));
-            }
-        }
-        honoured.to_raw()
-    }
+    Ok(Filter { tasks, ..filter })
 }
 
 impl Listening {
-    /// Listens until the node drains or the connection ends.
-    pub(super) async fn run(
-        mut self,
-        exchange: Arc<Exchange>,
-        caller: Caller,
-        responder: Responder,
-        slot: Option<Arc<Slot>>,
-    ) -> EncodedResponse {
-        let listening = async {
-            self.subscribe(&exchange, &caller).await;
-            self.notify_changes(&exchange, &caller, &responder).await
-        };
-        tokio::select! {
-            _ = listening => {}
-            () = exchange.stop.cancelled() => {}
-            () = lost(slot) => {}
-        }
-        let mut result = RawObject::new();
-        result.set("_meta", self.meta());
-        EncodedResponse::result(&self.id, &add_server_meta(&result.to_raw(), &exchange.server_info))
-    }
-
-    /// Subscribes to the resources, and waits for it a little.
-    async fn subscribe(&mut self, exchange: &Arc<Exchange>, caller: &Caller) {
-        if self.filter.uris.is_empty() {
-            return;
-        }
-        let uris = self.filter.uris.iter().cloned().collect();
-        let mut subscription = SubscriptionGuard::in_resources(exchange.clone(), caller.clone(), uris);
-        let all = async { while subscription.next().await.is_some() {} };
-        let _ = tokio::time::timeout(ACKNOWLEDGE_WITHIN, all).await;
-        self.subscription = Some(subscription);
-    }
-
-    async fn notify_changes(
-        &mut self,
-        exchange: &Arc<Exchange>,
-        caller: &Caller,
-        responder: &Responder,
-    ) -> Result<(), Disconnected> {
-        let acknowledged = RawObject::one("notifications", &self.filter.to_raw());
-        // Before the acknowledgement: a change that it provokes must differ from this.
-        let mut seen = Versions::of(&self.catalog.borrow_and_update());
-        self.send(responder, &Method::ListenAcknowledged, acknowledged).await?;
+    /// The next message. The last one is the result, when the node drains or may not keep the connection.
+    /// Dropping the future loses nothing.
+    pub(super) async fn next(&mut self) -> Option<Bytes> {
         loop {
+            if let Some((method, params)) = self.unsent.pop_front() {
+                return Some(encode_notification(&method, Some(&self.tagged(params))));
+            }
+            self.permit.as_ref()?;
+            self.unsent.shrink_to_fit();
+            let named = OptionFuture::from(self.named.as_mut().map(|named| Box::pin(named.next())));
             tokio::select! {
-                changed = self.catalog.changed() => {
-                    if changed.is_err() {
-                        return Ok(());
-                    }
-                    let newest = self.catalog.borrow_and_update().clone();
-                    let now = Versions::of(&newest);
-                    for kind in seen.differing(now) {
-                        if self.filter.lists.contains(&kind) {
-                            self.send(responder, &kind.changed_method(), RawObject::new()).await?;
-                        }
-                    }
-                    seen = now;
-                }
-                event = next(&mut self.events) => match event {
-                    Ok(Event::TaskChanged { task, method, params }) => {
-                        if self.filter.tasks.contains_key(&task) {
-                            let params = exchange.router.task_params(caller, &task, &params);
-                            self.send(responder, &method, params).await?;
-                        }
-                    }
-                    Ok(Event::UpstreamStarted) => {
-                        // It may have taken the place of one that had the subscriptions.
-                        self.subscribe(exchange, caller).await;
-                        self.notify_event(responder, Err(RecvError::Lagged(0))).await?;
-                    }
-                    event => self.notify_event(responder, event).await?,
+                changed = self.catalog.changed(), if self.seen.is_some() => match changed {
+                    Ok(()) => self.note_lists(),
+                    Err(_) => break,
                 },
-                uri = late(&mut self.subscription) => self.updated(responder, &uri).await?,
+                Some(change) = named => self.note(change),
+                () = self.exchange.stop.cancelled() => break,
+                () = lost(self.slot.as_deref()) => break,
             }
         }
+        (self.permit, self.named) = (None, None);
+        Some(encode_modern_result(&self.id, &self.tagged(RawObject::new()), &self.exchange.server_info))
     }
 
-    async fn notify_event(
-        &self,
-        responder: &Responder,
-        event: Result<Event, RecvError>,
-    ) -> Result<(), Disconnected> {
-        match event {
-            Ok(Event::ResourceUpdated { uri }) if self.filter.uris.contains(&*uri) => {
-                self.updated(responder, &uri).await
-            }
-            Ok(_) => Ok(()),
-            // Anything may have changed.
-            Err(_) => {
-                for uri in &self.filter.uris {
-                    self.updated(responder, uri).await?;
+    /// Names the accepted part of the filter in the first message.
+    fn acknowledge(&mut self) {
+        let mut honoured = RawObject::new();
+        self.lists.iter().for_each(|kind| honoured.set(kind.filter(), raw(&true)));
+        if let Some(named) = &self.named {
+            let (uris, tasks) = (Vec::from_iter(&named.uris), Vec::from_iter(named.tasks.values()));
+            for (member, mut names) in [("resourceSubscriptions", uris), ("taskIds", tasks)] {
+                if !names.is_empty() {
+                    names.sort_unstable();
+                    honoured.set(member, raw(&names));
                 }
-                Ok(())
+            }
+        }
+        // Before the acknowledgement: a change that it provokes must differ from this.
+        self.seen = Some(Versions::of(&self.catalog.borrow_and_update()));
+        self.unsent.push_back((Method::ListenAcknowledged, RawObject::one("notifications", &honoured)));
+    }
+
+    fn note_lists(&mut self) {
+        let now = Versions::of(&self.catalog.borrow_and_update());
+        for kind in self.seen.replace(now).unwrap_or(now).differing(now) {
+            if self.lists.contains(&kind) {
+                self.unsent.push_back((kind.changed_method(), RawObject::new()));
             }
         }
     }
 
-    async fn updated(&self, responder: &Responder, uri: &str) -> Result<(), Disconnected> {
-        self.send(responder, &Method::ResourceUpdated, RawObject::one("uri", uri)).await
+    fn note(&mut self, change: NamedChange) {
+        let Some(named) = &mut self.named else { return };
+        let updated = |uri: &str| (Method::ResourceUpdated, RawObject::one("uri", uri));
+        match change {
+            NamedChange::Subscribed if self.seen.is_none() => self.acknowledge(),
+            NamedChange::Subscribed | NamedChange::Missed => {
+                self.unsent.extend(named.uris.iter().map(|uri| updated(uri)))
+            }
+            NamedChange::Event(Event::ResourceUpdated { uri }) if named.uris.contains(&*uri) => {
+                self.unsent.push_back(updated(&uri));
+            }
+            NamedChange::Event(Event::TaskChanged { task, method, params })
+                if named.tasks.contains_key(&task) =>
+            {
+                self.unsent
+                    .push_back((method, self.exchange.router.task_params(&named.caller, &task, &params)));
+            }
+            // It may have taken the place of an upstream that had the subscriptions.
+            NamedChange::Event(Event::UpstreamStarted) => _ = named.subscribe(&self.exchange),
+            NamedChange::Event(_) => {}
+        }
     }
 
-    async fn send(
-        &self,
-        responder: &Responder,
-        method: &str,
-        mut params: RawObject,
-    ) -> Result<(), Disconnected> {
-        let meta = match params.get("_meta") {
-            Some(meta) => meta.to_object().unwrap_or_default(),
-            None => RawObject::new(),
-        };
-        params.set("_meta", self.tagged(meta));
-        responder.send(encode_notification(method, Some(&params.to_raw()))).await
-    }
-
-    fn meta(&self) -> RawJson {
-        self.tagged(RawObject::new())
-    }
-
-    fn tagged(&self, mut meta: RawObject) -> RawJson {
-        let Ok(id) = RawJson::parse(self.id.as_json().to_owned()) else { unreachable!("an id is JSON") };
+    /// `members` with the id of this stream in `_meta`.
+    fn tagged(&self, mut members: RawObject) -> RawJson {
+        let Ok(id) = RawJson::parse(self.id.as_json()) else { unreachable!("an id is JSON") };
+        let mut meta = members.object("_meta").unwrap_or_default();
         meta.set(SUBSCRIPTION_ID, id);
-        meta.to_raw()
+        members.set("_meta", meta.to_raw());
+        members.to_raw()
     }
 }
 
-/// The next resource whose provider answered late.
-async fn late(subscription: &mut Option<SubscriptionGuard>) -> String {
-    match subscription {
-        Some(subscription) => match subscription.next().await {
-            Some(uri) => uri,
-            // All providers have answered; existing subscriptions stay.
-            None => std::future::pending().await,
-        },
-        None => std::future::pending().await,
+impl NamedChanges {
+    /// Begins to subscribe to the resources; false if there are none.
+    fn subscribe(&mut self, exchange: &Arc<Exchange>) -> bool {
+        self.subscribing = (!self.uris.is_empty()).then(|| {
+            let uris = self.uris.iter().cloned().collect();
+            let subscription = SubscriptionGuard::in_resources(exchange.clone(), self.caller.clone(), uris);
+            (subscription, Deadline::after(ACKNOWLEDGE_WITHIN))
+        });
+        self.subscribing.is_some()
     }
-}
 
-async fn next(events: &mut Option<broadcast::Receiver<Event>>) -> Result<Event, RecvError> {
-    match events {
-        Some(receiver) => {
-            let event = receiver.recv().await;
-            if matches!(event, Err(RecvError::Closed)) {
-                *events = None;
-                return std::future::pending().await;
+    /// The next change. Dropping the future loses nothing.
+    async fn next(&mut self) -> NamedChange {
+        if let Some((subscription, deadline)) = &mut self.subscribing {
+            tokio::select! {
+                () = async { while subscription.next().await.is_some() {} } => {}
+                () = deadline => {}
             }
-            event
+            self.subscription = self.subscribing.take().map(|(subscription, _)| subscription);
+            return NamedChange::Subscribed;
         }
-        None => std::future::pending().await,
+        // A provider that answers late may have changed its resource meanwhile.
+        let late = OptionFuture::from(self.subscription.as_mut().map(SubscriptionGuard::next));
+        tokio::select! {
+            event = self.events.recv() => match event {
+                Ok(event) => NamedChange::Event(event),
+                Err(RecvError::Lagged(_)) => NamedChange::Missed,
+                Err(RecvError::Closed) => std::future::pending().await,
+            },
+            Some(Some(uri)) = late => NamedChange::Event(Event::ResourceUpdated { uri: uri.into() }),
+        }
     }
 }

@@ -1,14 +1,13 @@
-//! Answers that many clients share: lists and `server/discover`. Each version is encoded once; a request
-//! costs its id and one copy.
+//! Answers that many clients share: lists and `server/discover`. Each version is encoded once.
 
 use std::sync::Arc;
 
 use parking_lot::Mutex;
 
-use super::{EncodedResponse, Exchange};
+use super::{EncodedResponse, Exchange, Reply};
 use crate::mcp::{
     Catalog, Era, ListKind, Method, RawJson, RawObject, Request, Routing, Version, add_cache_meta,
-    add_server_meta, raw,
+    add_server_meta, encode_result_parts, raw,
 };
 
 /// Time for which a client may cache `server/discover`; listeners are notified of changed lists at once.
@@ -30,7 +29,7 @@ impl Exchange {
     }
 
     /// The requested page of the list `kind`.
-    pub(super) fn list(&self, era: Era, kind: ListKind, request: &Request) -> EncodedResponse {
+    pub(super) fn list(&self, era: Era, kind: ListKind, request: &Request) -> Reply {
         let started_us = self.clock.monotonic_us();
         let stamp = |result: RawJson| match (era, request.method.ttl_ms()) {
             (Era::Legacy, _) => result,
@@ -39,12 +38,12 @@ impl Exchange {
                 add_server_meta(&add_cache_meta(&result, ttl_ms, "private"), &self.server_info)
             }
         };
-        let outcome = match self.router.page(era, kind, &request.params, stamp) {
-            Ok(page) => EncodedResponse::result(&request.id, &page),
-            Err(fault) => EncodedResponse::fault(&request.id, &fault),
-        };
-        self.count_answer(&request.method, started_us, outcome.error_code);
-        outcome
+        let page = self.router.page(era, kind, &request.params, stamp);
+        self.count_answer(&request.method, started_us, page.as_ref().err().map(|fault| fault.code));
+        match page {
+            Ok(page) => Reply::List(encode_result_parts(&request.id, page)),
+            Err(fault) => Reply::Response(EncodedResponse::fault(&request.id, &fault)),
+        }
     }
 
     /// The result of `server/discover`.

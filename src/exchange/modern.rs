@@ -10,8 +10,8 @@ use super::legacy::lost;
 use super::revision::missing;
 use super::spans::{end_span, log_span};
 use super::{
-    EncodedResponse, Exchange, MessageOrigin, PendingCall, Rejected, Reply, Revision, capabilities, listen,
-    questions,
+    EncodedResponse, Events, Exchange, MessageOrigin, PendingCall, Rejected, Reply, Revision, capabilities,
+    listen, questions,
 };
 use crate::admission::Slot;
 use crate::client_address::address_block;
@@ -39,17 +39,15 @@ impl Exchange {
             return Ok(Reply::Response(EncodedResponse::result(&request.id, &self.discover())));
         }
         if let Routing::List(kind) = method.routing() {
-            return Ok(Reply::Response(self.list(Era::Modern, kind, &request)));
+            return Ok(self.list(Era::Modern, kind, &request));
+        }
+        let id = from.headers.is_none().then(|| request.id.clone());
+        if *method == Method::Listen {
+            let listening = listen::open(self, &request, caller, from.slot.clone()).map_err(refuse)?;
+            return Ok(Reply::Events(Events::from(listening).named(id)));
         }
         let cancelled = CancellationToken::new();
         let (responder, frames) = Responder::new(None, cancelled.clone());
-        let id = from.headers.is_none().then(|| request.id.clone());
-        if *method == Method::Listen {
-            let listening = listen::open(self, &request, &caller).map_err(refuse)?;
-            let work = Box::pin(listening.run(self.clone(), caller.detached(), responder, from.slot.clone()));
-            let call = PendingCall::new(work, frames, None, cancelled).listening();
-            return Ok(Reply::Events(self.events(call, None).named(id)));
-        }
         let (log_level, logged) = (caller.log_level, log_span(&request));
         let work = self.clone().work_modern(request, caller, responder, from.slot.clone());
         let work = Box::pin(work.instrument(logged));
@@ -69,7 +67,7 @@ impl Exchange {
         let served = tokio::select! {
             biased;
             served = self.serve_where_it_waits(&request, &caller, &responder) => served,
-            () = lost(slot) => Err(self.cut_off(&request, &caller)),
+            () = lost(slot.as_deref()) => Err(self.cut_off(&request, &caller)),
         };
         let served = served.and_then(|result| questions::check(result, &caller.capabilities));
         end_span(&request, &served);

@@ -8,7 +8,7 @@ use tokio_util::sync::CancellationToken;
 use super::modern::caller_of;
 use super::{Exchange, Revision, VersionHeader, detect_revision};
 use crate::mcp::{
-    CallResult, Caller, Message, Outbound, RawJson, Request, Responder, RpcError, encode_request, parse,
+    CallResult, Caller, Message, Outbound, RawJson, Request, Responder, RpcError, encode_call, parse,
 };
 use crate::relay::{RelayedAnswer, RelayedRequest};
 
@@ -25,14 +25,14 @@ impl Exchange {
     ) -> CallResult {
         let relay = self.relay.as_ref().and_then(|relay| Some((relay, relay.target(request)?)));
         let Some((relay, node)) = relay else { return self.serve_in_time(request, caller, responder).await };
-        let message = encode_request(&request.id, &request.method, Some(&request.params.to_raw()));
+        let message = encode_call(&request.id, &request.method, &request.params);
         let relayed = RelayedRequest {
             principal: caller.principal.to_string(),
             address: caller.address,
             message: raw_of(&message)?,
         };
         let answer = tokio::select! {
-            answer = relay.send(node, &relayed) => answer?,
+            answer = Box::pin(relay.send(node, &relayed)) => answer?,
             () = responder.cancelled().cancelled() => {
                 return Err(RpcError::internal("the request was cancelled"));
             }

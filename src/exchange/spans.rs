@@ -1,5 +1,6 @@
 //! The span of a client's request, with names and attributes of the OpenTelemetry conventions for MCP.
 
+use smol_str::ToSmolStr as _;
 use tracing::Span as LogSpan;
 
 use super::{Exchange, MessageOrigin, Revision};
@@ -32,8 +33,8 @@ impl Exchange {
         });
         let span = self.traces.begin_request(sent.as_ref(), header.as_ref(), || request.span_name())?;
         span.set("mcp.method.name", request.method.as_str().to_owned());
-        span.set("jsonrpc.request.id", request.id.to_string().trim_matches('"').to_owned());
-        span.set("client.address", from.address.to_string());
+        span.set("jsonrpc.request.id", request.id.as_json().trim_matches('"').to_owned());
+        span.set("client.address", String::from(from.address.to_smolstr()));
         span.set("network.transport", "tcp");
         span.set("network.protocol.name", "http");
         if let Revision::Modern(version) = revision {
@@ -68,7 +69,7 @@ pub(super) fn log_span(request: &Request) -> LogSpan {
         .meta
         .span
         .as_ref()
-        .map_or_else(LogSpan::none, |span| tracing::error_span!("request", trace_id = span.trace_id()))
+        .map_or_else(LogSpan::none, |span| tracing::error_span!("request", trace_id = %span.trace_id()))
 }
 
 /// Notes how a request was answered.

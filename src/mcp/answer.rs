@@ -45,6 +45,12 @@ pub(super) fn with_server_meta<'a>(result: &'a RawJson, server_info: &'a RawJson
     [head, before, name, server_info.get(), after, &rest[replaced.len()..], kind, "}"]
 }
 
+/// The result of a tool whose content is the JSON string `text`.
+#[must_use]
+pub fn text_result(text: &RawJson) -> RawJson {
+    RawJson::checked([r#"{"content":[{"text":"#, text.get(), r#","type":"text"}]}"#].concat())
+}
+
 /// Adds `ttlMs` and `cacheScope` to a list or a resource's contents where they are missing.
 #[must_use]
 pub fn add_cache_meta(result: &RawJson, ttl_ms: u64, cache_scope: &str) -> RawJson {

@@ -69,3 +69,18 @@ pub fn encode_call(id: &Id, method: &str, params: &RawObject) -> Bytes {
     }
     params.between(&[START, id.as_json(), r#","method":""#, &escaped(method), r#"","params":"#], "}").into()
 }
+
+/// `message` with spaces for its line ends, which in JSON can only stand between tokens.
+#[must_use]
+pub fn one_line(message: Bytes) -> Bytes {
+    if memchr::memchr2(b'\n', b'\r', &message).is_none() {
+        return message;
+    }
+    message.iter().map(|byte| if matches!(byte, b'\n' | b'\r') { b' ' } else { *byte }).collect()
+}
+
+/// The parts of [`encode_result`], for a long result that is sent without a copy.
+#[must_use]
+pub fn encode_result_parts(id: &Id, result: RawJson) -> [Bytes; 3] {
+    [[START, id.as_json(), RESULT].concat().into(), result.into_bytes(), Bytes::from_static(b"}")]
+}

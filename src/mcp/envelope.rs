@@ -1,5 +1,7 @@
 //! One JSON-RPC message: the envelope is read, the rest stays raw.
 
+use std::hash::{DefaultHasher, Hash as _, Hasher as _};
+
 use bytes::{Buf as _, Bytes};
 use bytestring::ByteString;
 
@@ -50,12 +52,21 @@ pub struct Request {
 }
 
 impl Request {
+    /// Hash of its method and params, by which it is recognised if it is sent again.
+    #[must_use]
+    pub fn fingerprint(&self) -> u64 {
+        let mut hasher = DefaultHasher::new();
+        self.method.hash(&mut hasher);
+        self.params.iter().for_each(|(key, value)| (key, value.get()).hash(&mut hasher));
+        hasher.finish()
+    }
+
     /// Name of its span: the method with the tool or prompt. Resources are too many.
     #[must_use]
     pub fn span_name(&self) -> String {
         let method = self.method.as_str();
         match (&self.method, self.params.text("name")) {
-            (Method::ToolsCall | Method::PromptsGet, Some(name)) => format!("{method} {name}"),
+            (Method::ToolsCall | Method::PromptsGet, Some(name)) => [method, " ", &name].concat(),
             _ => method.to_owned(),
         }
     }

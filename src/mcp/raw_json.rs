@@ -101,7 +101,7 @@ impl RawJson {
 /// The content of `json`, if it is a string. It is only copied if it has escapes.
 pub(super) fn text_of(json: &str) -> Option<Cow<'_, str>> {
     let content = json.strip_prefix('"')?.strip_suffix('"')?;
-    if content.contains('\\') {
+    if memchr::memchr(b'\\', content.as_bytes()).is_some() {
         serde_json::from_str(json).ok().map(Cow::Owned)
     } else {
         Some(content.into())

@@ -171,9 +171,11 @@ impl Scanner<'_> {
     }
 
     /// Passes white space, and returns the next byte.
+    #[inline]
     fn peek(&mut self) -> Option<u8> {
         loop {
             match *self.bytes.get(self.at)? {
+                byte @ b'!'.. => return Some(byte),
                 b' ' | b'\t' | b'\n' | b'\r' => self.at += 1,
                 byte => return Some(byte),
             }
@@ -198,12 +200,17 @@ fn plain_length(bytes: &[u8]) -> usize {
         }
         at += 8;
     }
-    let rest = &bytes[at..];
+    at + long_plain_length(&bytes[at..])
+}
+
+/// [`plain_length`] for the rest of a long string. It is apart so that short ones do not pay for its set-up.
+#[inline(never)]
+fn long_plain_length(rest: &[u8]) -> usize {
     let rest = &rest[..memchr::memchr2(b'"', b'\\', rest).unwrap_or(rest.len())];
     // The compiler turns the search for the least byte into vector instructions.
     match rest.iter().copied().fold(u8::MAX, u8::min) {
-        0x20.. => at + rest.len(),
-        _ => at + rest.iter().take_while(|byte| **byte >= 0x20).count(),
+        0x20.. => rest.len(),
+        _ => rest.iter().take_while(|byte| **byte >= 0x20).count(),
     }
 }
 

@@ -1,6 +1,7 @@
 //! The upstreams of the configuration.
 
 use std::ffi::OsString;
+use std::os::unix::fs::MetadataExt as _;
 use std::path::Path;
 
 use super::error::NodeError;
@@ -39,10 +40,12 @@ pub(super) fn options(config: &Config, files: &FilesPlan, gate: &Gate) -> Vec<Up
 
 /// A path to the running program, which stays valid after its file was replaced.
 fn own_program() -> Result<OsString, NodeError> {
-    if Path::new(RUNNING_PROGRAM).exists() {
+    let (path, inode) = (std::env::current_exe(), |path: &Path| path.metadata().ok().map(|file| file.ino()));
+    let named = path.as_deref().ok().and_then(inode);
+    // Under valgrind the running program is valgrind itself.
+    if inode(Path::new(RUNNING_PROGRAM)).is_some_and(|running| named.is_none_or(|named| named == running)) {
         return Ok(RUNNING_PROGRAM.into());
     }
-    let path = std::env::current_exe();
     let path = path.map_err(|source| NodeError::System { what: "find the path of this program", source })?;
     Ok(path.into_os_string())
 }

@@ -1,5 +1,6 @@
 //! The way from a request to its provider: by name, URI, reference or task.
 
+use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -136,7 +137,7 @@ impl Routes {
     }
 
     pub(super) fn serve<'a>(
-        &'a self,
+        self: Arc<Self>,
         request: &'a Request,
         caller: &'a Caller,
         responder: &'a Responder,
@@ -150,10 +151,10 @@ impl Routes {
             let asked = RoutedRequest { merged: &merged, request, caller, responder };
             let result = match request.method.routing() {
                 Routing::Name(kind) => self.by_name(&asked, kind).await,
-                Routing::Uri => self.by_uri(&asked).await,
-                Routing::Reference => self.by_reference(&asked).await,
-                Routing::All => self.to_all(&asked).await,
-                Routing::Task => self.tasks.serve(&asked).await,
+                Routing::Uri => Box::pin(self.by_uri(&asked)).await,
+                Routing::Reference => Box::pin(self.by_reference(&asked)).await,
+                Routing::All => Box::pin(self.to_all(&asked)).await,
+                Routing::Task => Box::pin(self.tasks.serve(&asked)).await,
                 Routing::List(_) | Routing::Edge => {
                     Err(RpcError::method_not_found(caller.era(), &request.method))
                 }
@@ -172,7 +173,7 @@ impl Routes {
     async fn by_name(&self, asked: &RoutedRequest<'_>, kind: ListKind) -> CallResult {
         let name = asked.request.params.required("name")?;
         if let Some(route) = asked.merged.route(kind, &name) {
-            let result = self.forward(asked, route, "name", &name);
+            let result = pin!(self.forward(asked, route, "name", &name));
             return if kind == ListKind::Tools { self.timed(route, result).await } else { result.await };
         }
         // An upstream that has not listed its tools yet returns its own state.

@@ -166,8 +166,7 @@ impl Router {
         caller: &'a Caller,
         responder: &'a Responder,
     ) -> Served<'a> {
-        let routes = self.now();
-        Box::pin(async move { routes.serve(request, caller, responder).await })
+        self.now().serve(request, caller, responder)
     }
 }
 

@@ -220,7 +220,7 @@ impl Session {
 
     /// The answer to a request that was sent before, on a connection that broke. So it does not run twice.
     #[must_use]
-    pub fn answer_again(self: &Arc<Self>, request: &Id, hash: u64) -> Option<Reader> {
+    pub fn answer_again(self: &Arc<Self>, request: &Id, hash: impl Fn() -> u64) -> Option<Reader> {
         let mut state = self.state.lock();
         let stream = state.streams.broken(request, hash)?;
         let (number, start) = state.streams.attach(stream, Some(0))?;

@@ -67,9 +67,11 @@ impl Streams {
 
     /// The stream with the answer to `request`, whose connection broke, if the client sends the same request
     /// again. `hash`: of its content.
-    pub(super) fn broken(&self, request: &Id, hash: u64) -> Option<u64> {
+    pub(super) fn broken(&self, request: &Id, hash: impl Fn() -> u64) -> Option<u64> {
         let is_same = |log: &&StreamLog| {
-            log.broken == Some(hash) && log.request.as_ref() == Some(request) && !log.is_delivered()
+            log.request.as_ref() == Some(request)
+                && !log.is_delivered()
+                && log.broken.is_some_and(|it| it == hash())
         };
         self.logs.iter().find(is_same).map(|log| log.stream)
     }

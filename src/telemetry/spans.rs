@@ -24,6 +24,8 @@ use super::contact::CollectorContact;
 const LAST_BATCH_TIME: Duration = Duration::from_secs(1);
 /// Shorter times between the start of a request and its first call of an upstream are no wait.
 const WAIT_LEAST: Duration = Duration::from_millis(1);
+/// Attributes for which a new span has capacity.
+const USUAL_ATTRIBUTES: usize = 10;
 
 /// Begins spans; a clone is the same. The default begins none.
 #[derive(Clone, Debug, Default)]
@@ -128,7 +130,8 @@ impl Traces {
         let root = Context::new();
         let parent = parent.map_or(root.clone(), |parent| root.with_remote_span_context(parent));
         let began = opentelemetry::time::now();
-        let span = inner.tracer.span_builder(name).with_kind(kind).with_start_time(began);
+        let mut span = inner.tracer.span_builder(name).with_kind(kind).with_start_time(began);
+        span.attributes = Some(Vec::with_capacity(USUAL_ATTRIBUTES));
         let span = span.with_links(link.into_iter().map(Link::with_context).collect());
         let span = span.start_with_context(&inner.tracer, &parent);
         Some(OpenSpan(Arc::new(OpenSpanInner {
@@ -225,8 +228,8 @@ impl OpenSpan {
 
     /// Identifier of its trace, for log lines.
     #[must_use]
-    pub fn trace_id(&self) -> String {
-        self.0.context.trace_id().to_string()
+    pub fn trace_id(&self) -> impl std::fmt::Display + use<> {
+        self.0.context.trace_id()
     }
 
     /// This span as the parent of those of another server.

@@ -1,8 +1,11 @@
 //! Answers that are not streams.
 
+use std::convert::Infallible;
+
 use axum::body::Body;
 use axum::response::Response;
 use bytes::Bytes;
+use futures_util::stream;
 use http::{HeaderMap, HeaderName, HeaderValue, StatusCode, header};
 
 use crate::exchange::{EncodedResponse, Rejected};
@@ -30,6 +33,14 @@ pub(super) fn json(outcome: EncodedResponse, jitter: u64) -> Response {
     if is_unwelcome {
         close(&mut response);
     }
+    response
+}
+
+/// A result as the whole answer. Its parts are not copied.
+pub(super) fn json_parts(parts: [Bytes; 3]) -> Response {
+    let length: usize = parts.iter().map(Bytes::len).sum();
+    let mut response = Response::new(Body::from_stream(stream::iter(parts.map(Ok::<_, Infallible>))));
+    response.headers_mut().extend([(header::CONTENT_TYPE, JSON), (header::CONTENT_LENGTH, length.into())]);
     response
 }
 

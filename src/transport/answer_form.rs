@@ -25,6 +25,10 @@ pub(super) enum AnswerForm {
 impl AnswerForm {
     /// Forms by `Accept`; `None` if it takes neither.
     pub(super) fn of(headers: &HeaderMap) -> Option<AnswerForm> {
+        // Nearly all clients send exactly this.
+        if headers.get(header::ACCEPT).is_some_and(|first| first == "application/json, text/event-stream") {
+            return Some(AnswerForm::Either);
+        }
         let (json, stream) = (takes(headers, "application", "json"), takes(headers, "text", "event-stream"));
         match (json, stream) {
             (true, true) if prefers_stream(headers) => Some(AnswerForm::RatherStream),
@@ -33,11 +37,6 @@ impl AnswerForm {
             (false, true) => Some(AnswerForm::StreamOnly),
             (false, false) => None,
         }
-    }
-
-    /// The form for a legacy client, for which the order in `Accept` has no meaning.
-    pub(super) fn unranked(self) -> AnswerForm {
-        if self == AnswerForm::RatherStream { AnswerForm::Either } else { self }
     }
 }
 

@@ -98,6 +98,7 @@ impl Conversation {
                 }
                 outcome
             }
+            Reply::List(parts) => return Some(Answer { message: parts.concat().into(), error_code: None }),
             Reply::Batch(answers) => {
                 return Some(Answer { message: answer::array(&answers), error_code: None });
             }

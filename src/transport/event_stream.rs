@@ -1,7 +1,7 @@
 //! The body of an event stream, which hyper writes at first, and which can go on without hyper.
 //!
-//! hyper's buffers take ten times the memory of the stream. So the stream is taken from it after a second,
-//! and its events are then written as chunks (RFC 9112, section 7.1) directly to the socket.
+//! hyper's buffers take ten times the memory of the stream. So the stream is taken from it when it first
+//! waits, and its events are then written as chunks (RFC 9112, section 7.1) directly to the socket.
 
 use std::future::poll_fn;
 use std::io;

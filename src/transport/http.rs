@@ -1,7 +1,8 @@
 //! HTTP/1.1 on single connections, within limits of bytes and time.
 //!
-//! A connection without a new request for a second is parked: hyper and its buffers are dropped, and only the
-//! socket remains, with its event stream if it has one. The next byte from the client starts hyper again.
+//! A connection is parked after a second without a request, and as soon as it waits for the events of a
+//! stream: hyper and its buffers are dropped, and only the socket remains. The next request starts hyper
+//! again.
 
 use std::convert::Infallible;
 use std::future::poll_fn;
@@ -53,7 +54,7 @@ const REFUSED_BODY_MAX: usize = 4096;
 /// Bytes of the body at a node that stops: its running calls may wait for answers of their clients.
 const LAST_BODY_MAX: usize = 256 * 1024;
 
-/// Time without a new request after which a connection is parked.
+/// Time without a request after which a connection is parked.
 const PARK_TIME: Duration = Duration::from_secs(1);
 
 /// State that the last answer leaves to its connection.
@@ -94,6 +95,8 @@ pub struct HttpProtocol {
     /// Connections that close while the node stops, before the drain orders them to.
     leaving: AcceptRate,
     answers: BodyBudget,
+    /// Each request holds a clone until its answer is ready to be written.
+    requests: Arc<()>,
     rates: Option<Arc<ClientRates>>,
 }
 
@@ -126,6 +129,7 @@ impl HttpProtocol {
             ending: ending.clone(),
             leaving: AcceptRate::new(config.drain.close_per_second),
             answers: BodyBudget::new(limits.answers_bytes_max),
+            requests: Arc::default(),
             rates,
         })
     }
@@ -149,7 +153,7 @@ impl HttpProtocol {
                 arrived.await?;
             }
             let after;
-            (socket, after) = Box::pin(self.serve_requests(socket, address)).await?;
+            (socket, after) = Box::pin(timer::shared(self.serve_requests(socket, address))).await?;
             match after {
                 AfterHyper::Idle => {}
                 AfterHyper::Stream { body, closes } => {
@@ -181,16 +185,16 @@ impl HttpProtocol {
         let mut exchange = self.http.serve_connection(TokioIo::new(socket), service).with_upgrades();
         let (mut quiet, mut begun) = (Deadline::after(PARK_TIME), activity.begun());
         let may_park = poll_fn(|cx| {
-            loop {
-                if std::mem::replace(&mut begun, activity.begun()) == begun {
-                    std::task::ready!(quiet.poll_unpin(cx));
-                    let stream = last.lock().stream.get();
-
-                    if !activity.has_unsent() && (stream.is_some() || !activity.is_serving()) {
-                        return Poll::Ready(stream);
-                    }
+            if activity.has_unsent() {
+                // The task is polled again when hyper can write.
+                Poll::Pending
+            } else if activity.is_serving() {
+                last.lock().stream.get().map_or(Poll::Pending, |stream| Poll::Ready(Some(stream)))
+            } else {
+                if std::mem::replace(&mut begun, activity.begun()) != begun {
+                    quiet = Deadline::after(PARK_TIME);
                 }
-                quiet = Deadline::after(PARK_TIME);
+                quiet.poll_unpin(cx).map(|()| None)
             }
         });
         let served = tokio::select! {
@@ -228,6 +232,7 @@ impl HttpProtocol {
         serving: Serving,
         last: &Mutex<LastAnswer>,
     ) -> Result<Response<Either<AnswerBody, StreamBody>>, Infallible> {
+        let running = self.requests.clone();
         let (client, on_upgrade) = (link.client, request.extensions_mut().remove::<OnUpgrade>());
         let (may_park, is_last) = (may_park_stream(&request), says_close(request.headers()));
         let mut response = match self.edge.as_ref().filter(|_| request.uri().path() == "/mcp") {
@@ -237,6 +242,12 @@ impl HttpProtocol {
                 self.routes.call(request).await?
             }
         };
+        // Answers that are ready together are written together. Each write wakes a client, and the system may
+        // run that one in place of this thread.
+        let others = Arc::strong_count(&running) - 2;
+        if others > 0 {
+            tokio::task::yield_now().await;
+        }
         if let Some(becomes) = response.extensions_mut().remove::<BecomesWebSocket>() {
             last.lock().upgrade = on_upgrade.zip(Some(becomes));
         } else if serving.activity().is_told() || self.may_send_away() {
@@ -303,7 +314,7 @@ impl Protocol for HttpProtocol {
     ) -> impl Future<Output = ()> + Send {
         // On the heap, so that the futures that pass it on do not each have room for it.
         let socket = Box::new(self.socket(stream, connection));
-        timer::shared(self.serve_socket(socket, address.ip())).map(drop)
+        self.serve_socket(socket, address.ip()).map(drop)
     }
 
     /// Answers one request: as usual if it is about the node itself, so that probes and operators reach a

@@ -100,7 +100,7 @@ impl LineBuffer {
                 let text = "this port takes one JSON-RPC message a line, and the first must be an object";
                 return Ok(Some(Err(RpcError::parse(text))));
             }
-            let end = self.bytes[self.scanned..].iter().position(|byte| *byte == b'\n');
+            let end = memchr::memchr(b'\n', &self.bytes[self.scanned..]);
             let end = end.map(|at| self.scanned + at + 1).or(self.is_over.then_some(self.bytes.len()));
             if self.head_bytes + end.unwrap_or(self.bytes.len()) > bytes_max {
                 return Ok(Some(Err(body::too_large(bytes_max))));

@@ -9,11 +9,12 @@ use std::time::Duration;
 
 use axum::body::Body;
 use axum::response::Response;
-use bytes::{BufMut, Bytes, BytesMut};
+use bytes::Bytes;
 use futures_util::stream;
 use http::{HeaderMap, HeaderName, HeaderValue, header};
 
 use crate::exchange::{Events, StreamEvent};
+use crate::mcp::one_line;
 use crate::timer::Deadline;
 
 /// A comment without the end of an event: after an id, some clients take a comment with an end for an event
@@ -56,8 +57,7 @@ pub(super) fn with_headers(body: Body) -> Response {
     response
 }
 
-/// An event as it is written. A line break would end its line: in JSON it can only stand between tokens, so a
-/// blank does as well.
+/// An event as it is written.
 pub(super) fn encode(event: &StreamEvent) -> Bytes {
     let (id, retry_ms, message) = match event {
         StreamEvent::Message { id, retry_ms, message } => (id, retry_ms, message),
@@ -73,13 +73,7 @@ pub(super) fn encode(event: &StreamEvent) -> Bytes {
         let _ = writeln!(head, "retry: {retry_ms}");
     }
     head.push_str("data: ");
-    let mut chunk = BytesMut::with_capacity(head.len() + message.len() + 2);
-    chunk.put_slice(head.as_bytes());
-    let at = chunk.len();
-    chunk.put_slice(message);
-    chunk[at..].iter_mut().filter(|byte| matches!(byte, b'\n' | b'\r')).for_each(|byte| *byte = b' ');
-    chunk.put_slice(b"\n\n");
-    chunk.freeze()
+    [head.as_bytes(), &one_line(message.clone()), b"\n\n"].concat().into()
 }
 
 #[cfg(test)]

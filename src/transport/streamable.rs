@@ -100,7 +100,10 @@ async fn post(
     }
     let origin = origin(service, link, &parts.headers, form != AnswerForm::JsonOnly);
     // For older clients the order in `Accept` has no meaning.
-    let form = if origin.era().is_ok_and(|era| era == Era::Modern) { form } else { form.unranked() };
+    let form = match form {
+        AnswerForm::RatherStream if !origin.era().is_ok_and(|era| era == Era::Modern) => AnswerForm::Either,
+        form => form,
+    };
     Ok(match service.exchange.receive(body, &origin).await {
         Reply::Nothing | Reply::Cancelled(_) => answer::empty(StatusCode::ACCEPTED),
         Reply::Response(outcome) => answer_form::complete(service, outcome, form),
@@ -110,6 +113,10 @@ async fn post(
             response.headers_mut().insert(SESSION_ID, id);
             response
         }
+        Reply::List(parts) if matches!(form, AnswerForm::Either | AnswerForm::JsonOnly) => {
+            answer::json_parts(parts)
+        }
+        Reply::List(parts) => sse::complete(&[parts.concat().into()]),
         Reply::Batch(answers) if form == AnswerForm::StreamOnly => sse::complete(&answers),
         Reply::Batch(answers) => {
             let body = answer::array(&answers);
@@ -179,9 +186,9 @@ fn not_acceptable(why: &str) -> RpcError {
 }
 
 pub(super) fn check_content(headers: &HeaderMap) -> Result<(), RpcError> {
-    let kind = headers.get(header::CONTENT_TYPE).and_then(|value| value.to_str().ok()).unwrap_or_default();
-    let essence = kind.split(';').next().unwrap_or_default().trim();
-    if !essence.eq_ignore_ascii_case("application/json") {
+    let kind = headers.get(header::CONTENT_TYPE).map(HeaderValue::as_bytes).unwrap_or_default();
+    let essence = kind.split(|byte| *byte == b';').next().unwrap_or_default().trim_ascii();
+    if !essence.eq_ignore_ascii_case(b"application/json") {
         return Err(RpcError::invalid_request("Content-Type must be application/json").with_status(415));
     }
     match headers.get(header::CONTENT_ENCODING) {

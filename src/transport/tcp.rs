@@ -9,7 +9,7 @@ use std::net::{IpAddr, SocketAddr};
 use std::pin::{Pin, pin};
 use std::sync::Arc;
 
-use bytes::{Buf as _, Bytes, BytesMut};
+use bytes::{Buf as _, Bytes};
 use tokio::io::AsyncWriteExt as _;
 use tokio::time::timeout;
 
@@ -18,7 +18,7 @@ use super::lines::{LineBuffer, ReceivedLine};
 use super::proxy_header;
 use super::{HttpProtocol, HttpService};
 use crate::exchange::Rejected;
-use crate::mcp::{RpcError, code};
+use crate::mcp::{RpcError, code, one_line};
 use crate::net::{Admitted, PARTING_TIME, Protocol, Socket, Stream, part};
 use crate::refusal::Refusal;
 
@@ -123,15 +123,9 @@ impl LineClient {
     }
 
     /// Writes a message as one line. Large ones count towards `http.answers_bytes_max` meanwhile.
-    async fn write(&mut self, mut message: Bytes, conversation: &mut Conversation) -> io::Result<()> {
-        if message.contains(&b'\n') {
-            // In JSON it can only stand between tokens.
-            let mut line = BytesMut::from(message);
-            line.iter_mut().filter(|byte| **byte == b'\n').for_each(|byte| *byte = b' ');
-            message = line.freeze();
-        }
+    async fn write(&mut self, message: Bytes, conversation: &mut Conversation) -> io::Result<()> {
         let _held = conversation.hold(self.protocol.http.answers(), message.len());
-        self.socket.write_all_buf(&mut message.chain(b"\n".as_slice())).await
+        self.socket.write_all_buf(&mut one_line(message).chain(b"\n".as_slice())).await
     }
 }
 

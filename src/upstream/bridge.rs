@@ -56,14 +56,14 @@ pub(super) async fn call(
             let (client, needs_task) = (client.clone(), to_legacy::needs_task(catalogs, request));
             let work = async move |responder: Responder| {
                 if needs_task {
-                    task::run(&client, translated, &as_legacy, &responder, permit).await
+                    Box::pin(task::run(&client, translated, &as_legacy, &responder, permit)).await
                 } else {
                     client.call(&translated, &as_legacy, &responder, permit).await
                 }
             };
-            parked.serve(request, caller, responder, work).await
+            Box::pin(parked.serve(request, caller, responder, work)).await
         }
-        Era::Legacy => rounds::call(client, request, caller, responder, permit).await,
+        Era::Legacy => Box::pin(rounds::call(client, request, caller, responder, permit)).await,
     }
 }
 

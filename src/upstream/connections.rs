@@ -129,6 +129,13 @@ impl Connections {
     /// # Errors
     /// The reason why `method` cannot be served.
     pub(super) async fn ready(&self, era: Era, method: &Method) -> Result<Arc<McpClient>, RpcError> {
+        match self.availability.now(era) {
+            Some(client) => Ok(client),
+            None => Box::pin(self.wait_until_ready(era, method)).await,
+        }
+    }
+
+    async fn wait_until_ready(&self, era: Era, method: &Method) -> Result<Arc<McpClient>, RpcError> {
         let ready = self.availability.ready(&self.state, era, method).await;
         if ready.is_ok() {
             return ready;

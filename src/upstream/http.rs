@@ -3,10 +3,14 @@
 mod cookies;
 mod dialer;
 mod endpoint;
+mod framing;
 mod get_stream;
 mod headers;
 mod notification_queue;
 mod old_sse;
+mod pool;
+#[cfg(test)]
+mod pool_tests;
 mod response;
 mod sse;
 mod transport;

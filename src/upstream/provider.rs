@@ -1,6 +1,6 @@
 //! An upstream as a [`Provider`]: which connection serves a request.
 
-use std::pin::Pin;
+use std::pin::{Pin, pin};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -71,6 +71,7 @@ impl UpstreamProvider {
         &self.connections.state
     }
 
+    /// Rare ways are boxed: a future is as large as its largest way, and each call copies it.
     async fn pass(
         &self,
         request: &Request,
@@ -86,15 +87,15 @@ impl UpstreamProvider {
                 connections.ready(Era::Legacy, method).await?;
             }
             if catalogs.may_support(Era::Legacy) {
-                return sessions.call(session, request, caller, responder, permit).await;
+                return Box::pin(sessions.call(session, request, caller, responder, permit)).await;
             }
         }
         match method {
-            Method::ResourcesSubscribe => return self.subscribe(request, caller, responder).await,
+            Method::ResourcesSubscribe => return Box::pin(self.subscribe(request, caller, responder)).await,
             Method::SetLevel => {
                 let session = caller.session.as_ref();
                 let level = session.and_then(|session| session.least_log_level());
-                return self.log_at_least(level).await;
+                return Box::pin(self.log_at_least(level)).await;
             }
             _ => {}
         }
@@ -106,8 +107,9 @@ impl UpstreamProvider {
             }
             if !catalogs.may_support(caller.era()) {
                 let parked = &connections.parked;
-                let called =
-                    bridge::call_in_own_session(sessions, parked, request, caller, responder, permit);
+                let called = Box::pin(bridge::call_in_own_session(
+                    sessions, parked, request, caller, responder, permit,
+                ));
                 return called.await.map_err(|failure| connections.state.error_of(method, failure));
             }
         }
@@ -115,7 +117,7 @@ impl UpstreamProvider {
         let is_set = |level| connections.log_level.lock().is_some_and(|set| set <= level);
         let needed = caller.log_level.filter(|level| !catalogs.may_support(Era::Modern) && !is_set(*level));
         if needed.is_some() {
-            let _ = self.log_at_least(needed).await;
+            let _ = Box::pin(self.log_at_least(needed)).await;
         }
         let around = (catalogs, &connections.parked);
         let answer = bridge::call(&client, around, request, caller, responder, permit).await;
@@ -210,10 +212,10 @@ impl Provider for UpstreamProvider {
             let started_us = clock.monotonic_us();
             let result = match parked.state_in(request) {
                 Some(waiting) => {
-                    let resumed = parked.resume(&waiting, request, caller, responder);
+                    let resumed = Box::pin(parked.resume(&waiting, request, caller, responder));
                     let answer =
                         async { resumed.await.map_err(|failure| state.error_of(&request.method, failure)) };
-                    state.in_time(request, responder, answer).await
+                    state.in_time(request, responder, pin!(answer)).await
                 }
                 None => state.bounded(request, caller, responder, work).await,
             };

@@ -3,6 +3,7 @@
 //! Values are read when they are used: at each start of a program, and again when a server refuses a token.
 //! An error names the variable or the file, never a value.
 
+use std::borrow::Cow;
 use std::collections::BTreeMap;
 
 use http::{HeaderMap, HeaderName, HeaderValue};
@@ -45,10 +46,10 @@ impl OwnHeaders {
     }
 
     /// `headers` of the protocol, and those of the operator that are not among them.
-    pub(super) fn with(&self, headers: &HeaderMap) -> HeaderMap {
-        let mut all = headers.clone();
+    pub(super) fn with<'a>(&self, headers: &'a HeaderMap) -> Cow<'a, HeaderMap> {
+        let mut all = Cow::Borrowed(headers);
         for (name, value) in &*self.now.read() {
-            all.entry(name).or_insert_with(|| value.clone());
+            all.to_mut().entry(name).or_insert_with(|| value.clone());
         }
         all
     }

@@ -5,6 +5,7 @@
 //! headers.
 
 use std::collections::HashSet;
+use std::pin::{Pin, pin};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64};
 use std::time::Duration;
@@ -237,7 +238,7 @@ impl UpstreamState {
                 return Err(RpcError::invalid_params(format!("Unknown tool: {name}")));
             }
         }
-        self.in_time(request, responder, work(permit)).await
+        self.in_time(request, responder, pin!(work(permit))).await
     }
 
     /// Serves a request that has its permit.
@@ -245,10 +246,11 @@ impl UpstreamState {
         &self,
         request: &Request,
         responder: &Responder,
-        work: impl Future<Output = Result<RawJson, RpcError>>,
+        work: Pin<&mut impl Future<Output = Result<RawJson, RpcError>>>,
     ) -> Result<RawJson, RpcError> {
         let longest = Duration::from_millis(self.options.call_max_ms);
         tokio::select! {
+            biased;
             answer = work => answer,
             () = responder.cancelled().cancelled() => Err(RpcError::internal("the request was cancelled")),
             () = Deadline::after(longest) => {

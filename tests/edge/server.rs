@@ -57,25 +57,19 @@ impl Server {
 
     /// One whose end is in the hands of the test.
     pub async fn ending(change: impl FnOnce(&mut ServiceConfig), ending: Ending) -> Server {
-        Server::bounded(change, LISTENERS_MAX, ending, Traces::default()).await
-    }
-
-    /// One that traces requests.
-    pub async fn traced(traces: Traces) -> Server {
-        Server::bounded(|_| {}, LISTENERS_MAX, Ending::at_once(CancellationToken::new()), traces).await
+        Server::bounded(change, LISTENERS_MAX, ending).await
     }
 
     /// One that lets so many clients listen.
     pub async fn listening(listeners_max: usize) -> Server {
         let ending = Ending::at_once(CancellationToken::new());
-        Server::bounded(|_| {}, listeners_max, ending, Traces::default()).await
+        Server::bounded(|_| {}, listeners_max, ending).await
     }
 
     async fn bounded(
         change: impl FnOnce(&mut ServiceConfig),
         listeners_max: usize,
         ending: Ending,
-        traces: Traces,
     ) -> Server {
         let mut config = ServiceConfig::default();
         config.http.allowed_hosts = vec!["mcp.example.com".to_owned()];
@@ -104,7 +98,7 @@ impl Server {
         }
         let exchange = Exchange::start(ExchangeOptions {
             relay: None,
-            traces,
+            traces: Traces::default(),
             budget,
             router,
             recorder: recorder.clone(),

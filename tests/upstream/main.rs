@@ -14,7 +14,6 @@ static ALLOCATOR: tikv_jemallocator::Jemalloc = tikv_jemallocator::Jemalloc;
 
 mod answers;
 mod bridge;
-mod cost;
 mod fake_http;
 mod field;
 mod http;

@@ -46,7 +46,7 @@ impl McpClient {
         permit: RequestPermit,
     ) -> Result<RawJson, Failure> {
         let traced = self.traced(request);
-        let request = traced.as_ref().unwrap_or(request);
+        let request = traced.as_deref().unwrap_or(request);
         let outcome = self.carry(request, caller, responder, permit).await;
         if let (Some(span), Err(failure)) =
             (traced.as_ref().and_then(|traced| traced.meta.span.as_ref()), &outcome)
@@ -63,7 +63,7 @@ impl McpClient {
 
     /// A copy of a traced request with the span of this call, and with its place in the trace for the
     /// upstream.
-    fn traced(&self, request: &Request) -> Option<Request> {
+    fn traced(&self, request: &Request) -> Option<Box<Request>> {
         let span = request.meta.span.as_ref()?.begin_call(request.span_name())?;
         span.set("mcp.method.name", request.method.as_str().to_owned());
         span.set("erlmcp.upstream", self.state.name().to_owned());
@@ -72,7 +72,7 @@ impl McpClient {
         let mut traced = request.clone();
         traced.params = with_trace(&request.params, span.headers());
         traced.meta.span = Some(span);
-        Some(traced)
+        Some(Box::new(traced))
     }
 
     async fn carry(

@@ -50,7 +50,7 @@ pub(super) enum Inbound {
 }
 
 impl Inbound {
-    /// A copy that keeps no more in memory than its [weight](Inbound::weight).
+    /// A copy that keeps only its params in memory, not its whole message.
     pub(super) fn detached(self) -> Inbound {
         match self {
             Inbound::Notification { method, params } => {

@@ -1,5 +1,6 @@
 //! Cookies of one session at an upstream: many balancers find the server of a session by them.
 
+use std::borrow::Cow;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::{Duration, UNIX_EPOCH};
@@ -33,7 +34,7 @@ impl Cookies {
     }
 
     /// Adds them to the headers of a request, after a cookie of the operator.
-    pub(super) fn add_to(&self, headers: &mut HeaderMap) {
+    pub(super) fn add_to(&self, headers: &mut Cow<'_, HeaderMap>) {
         let cookies = self.0.lock();
         if cookies.is_empty() {
             return;
@@ -41,7 +42,7 @@ impl Cookies {
         let own = headers.get(COOKIE).and_then(|own| own.to_str().ok()).map(str::to_owned);
         let all = own.into_iter().chain(cookies.iter().map(|(name, value)| format!("{name}={value}")));
         if let Ok(all) = HeaderValue::try_from(all.collect::<Vec<_>>().join("; ")) {
-            headers.insert(COOKIE, all);
+            headers.to_mut().insert(COOKIE, all);
         }
     }
 }
@@ -68,7 +69,8 @@ mod tests {
     fn cookies_are_kept_replaced_and_deleted_as_the_server_says() {
         let cookies = Cookies::default();
         let sent = || {
-            let mut headers = HeaderMap::from_iter([(COOKIE, HeaderValue::from_static("mine=1"))]);
+            let mut headers =
+                Cow::Owned(HeaderMap::from_iter([(COOKIE, HeaderValue::from_static("mine=1"))]));
             cookies.add_to(&mut headers);
             headers[COOKIE].to_str().unwrap().to_owned()
         };

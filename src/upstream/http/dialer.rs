@@ -2,19 +2,17 @@
 //! operator trusts.
 
 use std::error::Error;
-use std::io;
 use std::net::IpAddr;
-use std::pin::Pin;
 use std::sync::Arc;
 use std::task::{Context, Poll};
 use std::time::Duration;
 
+use futures_util::TryFutureExt as _;
 use futures_util::future::BoxFuture;
 use http::Uri;
-use hyper::rt::{Read, ReadBufCursor, Write};
 use hyper_rustls::{HttpsConnector, HttpsConnectorBuilder};
+use hyper_util::client::legacy::connect::HttpConnector;
 use hyper_util::client::legacy::connect::proxy::Tunnel;
-use hyper_util::client::legacy::connect::{Connected, Connection, HttpConnector};
 use hyper_util::client::proxy::matcher::{Intercept, Matcher};
 use hyper_util::rt::TokioIo;
 use rustls::pki_types::CertificateDer;
@@ -22,8 +20,6 @@ use rustls::pki_types::pem::PemObject;
 use rustls::{ClientConfig, RootCertStore};
 use tokio::net::TcpStream;
 use tower_service::Service;
-
-use crate::upstream::options::UpstreamOptions;
 
 /// Time to connect to an upstream by URL.
 const CONNECT_TIMEOUT_MS: u64 = 5_000;
@@ -45,13 +41,7 @@ pub(in crate::upstream) struct Dialer {
 ///
 /// It speaks HTTP/1.1 only: over HTTP/2 all requests would share one connection, and wait for each other as
 /// soon as event streams take the streams that the server allows there.
-///
-/// # Errors
-/// A file with certificates that cannot be used.
-pub(super) fn dialer(
-    options: &UpstreamOptions,
-    proxy: Option<Intercept>,
-) -> Result<HttpsConnector<Dialer>, String> {
+pub(super) fn dialer(tls: ClientConfig, proxy: Option<Intercept>) -> HttpsConnector<Dialer> {
     let mut tcp = HttpConnector::new();
     tcp.set_nodelay(true);
     tcp.set_connect_timeout(Some(Duration::from_millis(CONNECT_TIMEOUT_MS)));
@@ -59,9 +49,8 @@ pub(super) fn dialer(
     tcp.set_keepalive(Some(KEEPALIVE.0));
     tcp.set_keepalive_interval(Some(KEEPALIVE.1));
     tcp.set_keepalive_retries(Some(KEEPALIVE.2));
-    let tls = tls(options.upstream.url.as_deref().unwrap_or_default(), options.upstream.ca_file.as_deref())?;
     let tls = HttpsConnectorBuilder::new().with_tls_config(tls).https_or_http().enable_http1();
-    Ok(tls.wrap_connector(Dialer { tcp, proxy }))
+    tls.wrap_connector(Dialer { tcp, proxy })
 }
 
 /// TLS for `url`. Trusted are the public authorities, those of this system (or of SSL_CERT_FILE and
@@ -105,80 +94,23 @@ pub(in crate::upstream) fn own_authorities(ca_file: Option<&str>) -> Result<Root
 }
 
 impl Service<Uri> for Dialer {
-    type Response = Dialed;
+    type Response = TokioIo<TcpStream>;
     type Error = BoxError;
-    type Future = BoxFuture<'static, Result<Dialed, BoxError>>;
+    type Future = BoxFuture<'static, Result<TokioIo<TcpStream>, BoxError>>;
 
     fn poll_ready(&mut self, context: &mut Context<'_>) -> Poll<Result<(), BoxError>> {
         self.tcp.poll_ready(context).map_err(Into::into)
     }
 
     fn call(&mut self, to: Uri) -> Self::Future {
-        let dialed = |is_proxy| move |stream| Dialed { stream, is_proxy };
-        let Some(proxy) = &self.proxy else {
-            let connecting = self.tcp.call(to);
-            return Box::pin(async move { Ok(connecting.await.map(dialed(false))?) });
-        };
+        let Some(proxy) = &self.proxy else { return Box::pin(self.tcp.call(to).err_into()) };
         if to.scheme_str() == Some("http") {
-            let connecting = self.tcp.call(proxy.uri().clone());
-            return Box::pin(async move { Ok(connecting.await.map(dialed(true))?) });
+            return Box::pin(self.tcp.call(proxy.uri().clone()).err_into());
         }
         let mut tunnel = Tunnel::new(proxy.uri().clone(), self.tcp.clone());
         if let Some(credentials) = proxy.basic_auth() {
             tunnel = tunnel.with_auth(credentials.clone());
         }
-        Box::pin(async move { Ok(tunnel.call(to).await.map(dialed(false))?) })
-    }
-}
-
-/// A connection, which tells the client whether requests go to a proxy and so must name their whole URL.
-pub(in crate::upstream) struct Dialed {
-    stream: TokioIo<TcpStream>,
-    is_proxy: bool,
-}
-
-impl Connection for Dialed {
-    fn connected(&self) -> Connected {
-        self.stream.connected().proxy(self.is_proxy)
-    }
-}
-
-impl Read for Dialed {
-    fn poll_read(
-        mut self: Pin<&mut Self>,
-        context: &mut Context<'_>,
-        into: ReadBufCursor<'_>,
-    ) -> Poll<io::Result<()>> {
-        Pin::new(&mut self.stream).poll_read(context, into)
-    }
-}
-
-impl Write for Dialed {
-    fn poll_write(
-        mut self: Pin<&mut Self>,
-        context: &mut Context<'_>,
-        data: &[u8],
-    ) -> Poll<io::Result<usize>> {
-        Pin::new(&mut self.stream).poll_write(context, data)
-    }
-
-    fn poll_flush(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<io::Result<()>> {
-        Pin::new(&mut self.stream).poll_flush(context)
-    }
-
-    fn poll_shutdown(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<io::Result<()>> {
-        Pin::new(&mut self.stream).poll_shutdown(context)
-    }
-
-    fn is_write_vectored(&self) -> bool {
-        self.stream.is_write_vectored()
-    }
-
-    fn poll_write_vectored(
-        mut self: Pin<&mut Self>,
-        context: &mut Context<'_>,
-        parts: &[io::IoSlice<'_>],
-    ) -> Poll<io::Result<usize>> {
-        Pin::new(&mut self.stream).poll_write_vectored(context, parts)
+        Box::pin(tunnel.call(to).err_into())
     }
 }

@@ -3,23 +3,23 @@
 //! Redirects are followed only within the origin, and headers of clients are never forwarded: besides the
 //! protocol's own headers, only those of the operator are sent.
 
-use std::error::Error as _;
+use std::convert::Infallible;
+use std::future::{Ready, ready};
 use std::pin::Pin;
 use std::sync::{Arc, OnceLock};
-use std::time::{Duration, UNIX_EPOCH};
+use std::task::{Context, Poll};
+use std::time::UNIX_EPOCH;
 
 use bytes::{Bytes, BytesMut};
 use http::header::{
-    ACCEPT, ACCEPT_ENCODING, CONTENT_ENCODING, CONTENT_TYPE, LOCATION, PROXY_AUTHORIZATION, RETRY_AFTER,
+    ACCEPT, ACCEPT_ENCODING, CONTENT_ENCODING, CONTENT_LENGTH, CONTENT_TYPE, HOST, LOCATION,
+    PROXY_AUTHORIZATION, RETRY_AFTER, TRANSFER_ENCODING,
 };
 use http::uri::Scheme;
 use http::{HeaderMap, HeaderValue, Method, StatusCode, Uri};
 use http_body::Body as _;
-use http_body_util::{BodyExt, Full, LengthLimitError, Limited};
-use hyper::body::Incoming;
-use hyper_rustls::HttpsConnector;
-use hyper_util::client::legacy::Client;
-use hyper_util::rt::{TokioExecutor, TokioTimer};
+use http_body_util::{BodyExt, Either, LengthLimitError, Limited};
+use smol_str::ToSmolStr as _;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 use tower_http::decompression::{Decompression, DecompressionBody};
 use tower_service::Service;
@@ -27,16 +27,17 @@ use tower_service::Service;
 use crate::causes::with_causes;
 use crate::clock::Clock;
 use crate::config::public_url;
+use crate::mcp::one_line;
 use crate::upstream::failure::{Failure, HttpRefusal, too_long};
 use crate::upstream::options::UpstreamOptions;
 use crate::upstream::secrets::OwnHeaders;
 
 use super::cookies::Cookies;
-use super::dialer::{Dialer, dialer, proxy};
+use super::dialer::{dialer, proxy, tls};
+use super::framing::ResponseHead;
+use super::pool::{ConnectionPool, PooledBody};
 use super::sse::{SseEvent, SseParser};
 
-/// Longest part of an answer that waits to be read, in bytes. Headers must fit too.
-const READ_AHEAD_BYTES: usize = 64 * 1024;
 /// Memory for large answers that are being read at the same time, in KiB. Further ones wait.
 const ROOM_KIB: usize = 32 * 1024;
 /// Part of an answer that needs no such room, in bytes.
@@ -45,20 +46,22 @@ const SMALL_BYTES: usize = 64 * 1024;
 const USUAL_BYTES: usize = 1024 * 1024;
 /// Longest body of a refusal that is read, in bytes.
 const REFUSAL_BYTES_MAX: usize = 64 * 1024;
-/// Time for which an idle connection is kept. It is below the 5 s after which common servers (Node, uvicorn)
-/// close it themselves: a request on a closing connection is lost and must not be sent twice.
-const IDLE_KEPT: Duration = Duration::from_secs(4);
+/// Usual size of the head of a request, in bytes.
+const HEAD_BYTES: usize = 512;
 
-/// Codings that can be read. Answers are rather to come as they are: compression may hold events back.
-const CODINGS: HeaderValue = HeaderValue::from_static("identity, gzip;q=0.5, deflate;q=0.5, br;q=0.5");
+/// Codings that can be read. The plain one is preferred, because compression may hold events back.
+const CODINGS: &str = "accept-encoding: identity, gzip;q=0.5, deflate;q=0.5, br;q=0.5\r\n";
 
-type HttpClient = Decompression<Client<HttpsConnector<Dialer>, Full<Bytes>>>;
-type Body = DecompressionBody<Incoming>;
+type Body = Either<PooledBody, Pin<Box<DecompressionBody<PooledBody>>>>;
 
 /// Address to send to, with the operator's headers.
 #[derive(Clone)]
 pub(super) struct Endpoint {
-    client: HttpClient,
+    pool: Arc<ConnectionPool>,
+    /// Value of the header `Host`.
+    host: Arc<str>,
+    /// Requests go to a proxy that forwards them, so they name their whole URL.
+    is_forwarded: bool,
     uri: Uri,
     /// Target of its redirect, once one was followed.
     moved: Arc<OnceLock<Uri>>,
@@ -100,14 +103,14 @@ impl Endpoint {
         }
         let forwards = proxy.as_ref().filter(|_| uri.scheme() == Some(&Scheme::HTTP));
         let proxy_credentials = forwards.and_then(|proxy| proxy.basic_auth().cloned());
-        let client = Client::builder(TokioExecutor::new())
-            .pool_timer(TokioTimer::new())
-            .pool_idle_timeout(IDLE_KEPT)
-            .http1_max_buf_size(READ_AHEAD_BYTES)
-            .pool_max_idle_per_host(options.gateway.pool_connections as usize)
-            .build(dialer(options, proxy)?);
+        let is_forwarded = forwards.is_some();
+        let tls =
+            tls(options.upstream.url.as_deref().unwrap_or_default(), options.upstream.ca_file.as_deref())?;
+        let idle_max = options.gateway.pool_connections as usize;
         Ok(Endpoint {
-            client: Decompression::new(client),
+            pool: ConnectionPool::new(dialer(tls, proxy), uri.clone(), idle_max),
+            host: host(&uri).into(),
+            is_forwarded,
             proxy_credentials,
             uri,
             moved: Arc::default(),
@@ -118,7 +121,7 @@ impl Endpoint {
         })
     }
 
-    /// A copy with another address.
+    /// A copy with another address of the same origin.
     pub(super) fn at(&self, uri: Uri) -> Endpoint {
         Endpoint { uri, moved: Arc::default(), ..self.clone() }
     }
@@ -137,19 +140,16 @@ impl Endpoint {
     ///
     /// # Errors
     /// The reason why there is no answer.
-    pub(super) async fn post(&self, mut headers: HeaderMap, message: Bytes) -> Result<HttpReply, Failure> {
-        headers.insert(CONTENT_TYPE, HeaderValue::from_static("application/json"));
-        headers.insert(ACCEPT, HeaderValue::from_static("application/json, text/event-stream"));
-        self.send(Method::POST, headers, message).await
+    pub(super) async fn post(&self, headers: HeaderMap, message: Bytes) -> Result<HttpReply, Failure> {
+        self.send(Method::POST, &headers, &message).await
     }
 
     /// Opens an event stream.
     ///
     /// # Errors
     /// The reason why there is none.
-    pub(super) async fn get(&self, mut headers: HeaderMap) -> Result<HttpReply, Failure> {
-        headers.insert(ACCEPT, HeaderValue::from_static("text/event-stream"));
-        self.send(Method::GET, headers, Bytes::new()).await
+    pub(super) async fn get(&self, headers: HeaderMap) -> Result<HttpReply, Failure> {
+        self.send(Method::GET, &headers, &Bytes::new()).await
     }
 
     /// Ends a session.
@@ -157,25 +157,38 @@ impl Endpoint {
     /// # Errors
     /// The reason why the result is unknown.
     pub(super) async fn delete(&self, headers: HeaderMap) -> Result<HttpReply, Failure> {
-        self.send(Method::DELETE, headers, Bytes::new()).await
+        self.send(Method::DELETE, &headers, &Bytes::new()).await
     }
 
-    async fn send(&self, method: Method, headers: HeaderMap, body: Bytes) -> Result<HttpReply, Failure> {
-        let uri = self.moved.get().unwrap_or(&self.uri);
-        let mut response = self.send_to(uri, &method, &headers, &body).await?;
-        // The request was not processed, and its token may have been replaced.
-        if response.status() == StatusCode::UNAUTHORIZED && self.headers.renew() {
-            response = self.send_to(uri, &method, &headers, &body).await?;
-        }
-        if response.status().is_redirection() {
-            let target = redirected(uri, &response)?;
-            response = self.send_to(&target, &method, &headers, &body).await?;
-            if !response.status().is_redirection() && self.moved.set(target.clone()).is_ok() {
-                let (url, target) = (public_url(&self.uri.to_string()), public_url(&target.to_string()));
-                tracing::warn!(url, target, "an upstream redirects; set its url to the target");
+    async fn send(&self, method: Method, headers: &HeaderMap, body: &Bytes) -> Result<HttpReply, Failure> {
+        let (mut target, mut may_renew) = (None, true);
+        let (mut head, body) = loop {
+            let uri = target.as_ref().or(self.moved.get()).unwrap_or(&self.uri);
+            let (head, body) =
+                self.pool.send(self.head(&method, uri, headers, body.len()), body.clone()).await?;
+            self.cookies.iter().for_each(|cookies| cookies.keep(&head.headers));
+            // The request was not processed, and its token may have been replaced.
+            if std::mem::take(&mut may_renew)
+                && head.status == StatusCode::UNAUTHORIZED
+                && self.headers.renew()
+            {
+                continue;
             }
+            if !head.status.is_redirection() || target.is_some() {
+                break (head, body);
+            }
+            target = Some(redirected(uri, &head)?);
+        };
+        if let Some(target) = target.filter(|_| !head.status.is_redirection())
+            && self.moved.set(target.clone()).is_ok()
+        {
+            let (url, target) = (public_url(&self.uri.to_string()), public_url(&target.to_string()));
+            tracing::warn!(url, target, "an upstream redirects; set its url to the target");
         }
-        let (head, body) = response.into_parts();
+        let body = match head.headers.contains_key(CONTENT_ENCODING) {
+            true => Box::pin(decompressed(&mut head.headers, body)).await,
+            false => Either::Left(body),
+        };
         // The header is still there if the answer could not be decompressed.
         let coding = head.headers.get(CONTENT_ENCODING).filter(|coding| *coding != "identity");
         if let Some(coding) = coding.filter(|_| head.status.is_success()) {
@@ -191,8 +204,7 @@ impl Endpoint {
             let retry_after_ms = retry_after_ms(&head.headers);
             return Ok(HttpReply::Refused(HttpRefusal { status: head.status, body, retry_after_ms }));
         }
-        let kind = head.headers.get(CONTENT_TYPE).and_then(|kind| kind.to_str().ok()).unwrap_or_default();
-        if kind.to_ascii_lowercase().starts_with("text/event-stream") {
+        if head.is_event_stream {
             let events = Box::new(EventStream::new(body, self.bytes_max, self.room.clone()));
             return Ok(HttpReply::Events(events, head.headers));
         }
@@ -203,37 +215,76 @@ impl Endpoint {
         Ok(HttpReply::Json(body, head.headers))
     }
 
-    async fn send_to(
-        &self,
-        uri: &Uri,
-        method: &Method,
-        headers: &HeaderMap,
-        body: &Bytes,
-    ) -> Result<http::Response<Body>, Failure> {
-        let mut request = http::Request::new(Full::new(body.clone()));
-        *request.method_mut() = method.clone();
-        *request.uri_mut() = uri.clone();
-        *request.headers_mut() = self.headers.with(headers);
+    /// The head of a request whose body has `length` bytes. The types of its parts allow no line ends.
+    fn head(&self, method: &Method, uri: &Uri, headers: &HeaderMap, length: usize) -> Bytes {
+        let mut headers = self.headers.with(headers);
         if let Some(credentials) = &self.proxy_credentials {
-            request.headers_mut().insert(PROXY_AUTHORIZATION, credentials.clone());
+            headers.to_mut().insert(PROXY_AUTHORIZATION, credentials.clone());
         }
-        request.headers_mut().insert(ACCEPT_ENCODING, CODINGS);
-        if let Some(cookies) = &self.cookies {
-            cookies.add_to(request.headers_mut());
+        self.cookies.iter().for_each(|cookies| cookies.add_to(&mut headers));
+        let mut head = String::with_capacity(HEAD_BYTES);
+        head.extend([method.as_str(), " "]);
+        if self.is_forwarded {
+            head.extend(["http://", &self.host]);
         }
-        let answer = self.client.clone().call(request).await;
-        if let (Some(cookies), Ok(answer)) = (&self.cookies, &answer) {
-            cookies.keep(answer.headers());
+        head += uri.path();
+        uri.query().into_iter().for_each(|query| head.extend(["?", query]));
+        head += " HTTP/1.1\r\n";
+        if !headers.contains_key(HOST) {
+            head.extend(["host: ", &self.host, "\r\n"]);
         }
-        answer.map_err(|error| {
-            // The outermost text only says that this is a client.
-            let mut why = error.source().map_or_else(|| error.to_string(), with_causes);
-            if why.contains("UnknownIssuer") {
-                why += "; if you trust its authority, name it in upstream.ca_file";
+        head += CODINGS;
+        if method == Method::POST {
+            head += "accept: application/json, text/event-stream\r\ncontent-type: application/json\r\n";
+            head.extend(["content-length: ", &length.to_smolstr(), "\r\n"]);
+        } else if method == Method::GET {
+            head += "accept: text/event-stream\r\n";
+        }
+        let mut head = head.into_bytes();
+        for (name, value) in &*headers {
+            // The operator's headers do not replace these.
+            if !matches!(*name, ACCEPT | ACCEPT_ENCODING | CONTENT_LENGTH | CONTENT_TYPE | TRANSFER_ENCODING)
+            {
+                for part in [name.as_ref(), b": ".as_slice(), value.as_bytes(), b"\r\n"] {
+                    head.extend_from_slice(part);
+                }
             }
-            Failure::Unreachable { why: why.into(), was_sent: !error.is_connect() }
-        })
+        }
+        head.extend_from_slice(b"\r\n");
+        head.into()
     }
+}
+
+/// The host of `uri`, with its port unless that is the default.
+fn host(uri: &Uri) -> String {
+    let (host, usual) =
+        (uri.host().unwrap_or_default(), if uri.scheme() == Some(&Scheme::HTTPS) { 443 } else { 80 });
+    uri.port_u16()
+        .filter(|port| *port != usual)
+        .map_or_else(|| host.to_owned(), |port| format!("{host}:{port}"))
+}
+
+/// Decompresses `body` as `headers` say. `Content-Encoding` is removed if its coding is known.
+async fn decompressed(headers: &mut HeaderMap, body: PooledBody) -> Body {
+    /// The library decompresses only the responses of a service. This one returns the response that it is
+    /// given.
+    struct Mirror;
+    impl<T> Service<http::Request<T>> for Mirror {
+        type Response = T;
+        type Error = Infallible;
+        type Future = Ready<Result<T, Infallible>>;
+        fn poll_ready(&mut self, _: &mut Context<'_>) -> Poll<Result<(), Infallible>> {
+            Poll::Ready(Ok(()))
+        }
+        fn call(&mut self, request: http::Request<T>) -> Self::Future {
+            ready(Ok(request.into_body()))
+        }
+    }
+    let mut response = http::Response::new(body);
+    std::mem::swap(response.headers_mut(), headers);
+    let Ok(mut response) = Decompression::new(Mirror).call(http::Request::new(response)).await;
+    std::mem::swap(response.headers_mut(), headers);
+    Either::Right(Box::pin(response.into_body()))
 }
 
 /// `Retry-After`, which is a number of seconds or a date.
@@ -248,9 +299,9 @@ fn retry_after_ms(headers: &HeaderMap) -> Option<u64> {
 
 /// Target of a redirect that may be followed: 307 and 308 within the same origin, because they keep the
 /// request and show it to no other server.
-fn redirected(from: &Uri, response: &http::Response<Body>) -> Result<Uri, Failure> {
-    let location = response.headers().get(LOCATION).and_then(|value| value.to_str().ok()).unwrap_or_default();
-    let status = response.status();
+fn redirected(from: &Uri, response: &ResponseHead) -> Result<Uri, Failure> {
+    let location = response.headers.get(LOCATION).and_then(|value| value.to_str().ok()).unwrap_or_default();
+    let status = response.status;
     let is_kept = matches!(status, StatusCode::TEMPORARY_REDIRECT | StatusCode::PERMANENT_REDIRECT);
     within_origin(from, location).filter(|_| is_kept).ok_or_else(|| {
         let location = public_url(location);
@@ -286,7 +337,7 @@ async fn whole(body: Body, bytes_max: usize, room: &Semaphore) -> Result<Bytes, 
             first = part;
             continue;
         }
-        if whole.len() + part.len() > SMALL_BYTES && held.is_none() {
+        if announced.unwrap_or(whole.len() + part.len()) > SMALL_BYTES && held.is_none() {
             let bytes = announced.unwrap_or(USUAL_BYTES).min(bytes_max);
             held = Some(room.acquire_many(kib(bytes)).await);
             whole.reserve(bytes);
@@ -302,17 +353,10 @@ fn kib(bytes: usize) -> u32 {
     u32::try_from((bytes / 1024).min(ROOM_KIB)).unwrap_or(u32::MAX)
 }
 
-fn one_line(bytes: Bytes) -> Bytes {
-    if !bytes.iter().any(|b| matches!(b, b'\n' | b'\r')) {
-        return bytes;
-    }
-    bytes.iter().map(|b| if matches!(b, b'\n' | b'\r') { b' ' } else { *b }).collect()
-}
-
 /// Events as they arrive. Dropping the future of [`EventStream::next`] loses nothing; dropping this value
 /// closes the stream.
 pub(super) struct EventStream {
-    body: Pin<Box<Body>>,
+    body: Body,
     parser: SseParser,
     room: Arc<Semaphore>,
     /// For the event that is arriving, if it is large.
@@ -321,7 +365,7 @@ pub(super) struct EventStream {
 
 impl EventStream {
     fn new(body: Body, bytes_max: usize, room: Arc<Semaphore>) -> EventStream {
-        EventStream { body: Box::pin(body), parser: SseParser::new(bytes_max), room, held: None }
+        EventStream { body, parser: SseParser::new(bytes_max), room, held: None }
     }
 
     /// The next event; `None` at the end, whatever its cause.

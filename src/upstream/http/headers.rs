@@ -50,10 +50,10 @@ fn search(schema: &Value, path: &mut Vec<String>, found: &mut Annotated) {
 pub(super) fn modern(request: &Request, annotated: Option<&Annotated>) -> HeaderMap {
     let mut headers = HeaderMap::new();
     let version = request.meta.protocol_version.as_deref().unwrap_or(MODERN_LATEST.as_str());
-    put(&mut headers, HeaderName::from_static("mcp-protocol-version"), version);
-    put(&mut headers, HeaderName::from_static("mcp-method"), &request.method);
+    put(&mut headers, const { HeaderName::from_static("mcp-protocol-version") }, version);
+    put(&mut headers, const { HeaderName::from_static("mcp-method") }, &request.method);
     if let Some(name) = request.method.name_header().and_then(|name| request.params.text(name.member)) {
-        put(&mut headers, HeaderName::from_static("mcp-name"), &name);
+        put(&mut headers, const { HeaderName::from_static("mcp-name") }, &name);
     }
     if request.method != Method::ToolsCall {
         return headers;
@@ -78,9 +78,8 @@ pub(super) fn modern(request: &Request, annotated: Option<&Annotated>) -> Header
     headers
 }
 
-/// `traceparent` and `tracestate` of a traced request.
-pub(super) fn trace(request: &Request) -> HeaderMap {
-    let mut headers = HeaderMap::new();
+/// Adds `traceparent` and `tracestate` of a traced request.
+pub(super) fn add_trace(headers: &mut HeaderMap, request: &Request) {
     if let Some(trace) = request.meta.span.as_ref().map(OpenSpan::headers) {
         let sent = [("traceparent", Some(trace.traceparent)), ("tracestate", trace.tracestate)];
         for (name, value) in sent {
@@ -89,7 +88,6 @@ pub(super) fn trace(request: &Request) -> HeaderMap {
             }
         }
     }
-    headers
 }
 
 /// The scalar at `path` as text: a string's content, else its JSON.
@@ -108,11 +106,10 @@ fn scalar_at(arguments: &RawJson, path: &[String]) -> Option<String> {
 
 fn put(headers: &mut HeaderMap, name: HeaderName, value: &str) {
     let plain = value.bytes().all(|b| matches!(b, b' '..=b'~'))
-        && value.trim_matches(' ') == value
+        && value.trim_ascii().len() == value.len()
         && !(value.starts_with("=?base64?") && value.ends_with("?="));
-    let value =
-        if plain { value.to_owned() } else { format!("=?base64?{}?=", BASE64.encode(value.as_bytes())) };
-    if let Ok(value) = HeaderValue::try_from(value) {
+    let wrapped = (!plain).then(|| format!("=?base64?{}?=", BASE64.encode(value.as_bytes())));
+    if let Ok(value) = HeaderValue::from_str(wrapped.as_deref().unwrap_or(value)) {
         headers.insert(name, value);
     }
 }

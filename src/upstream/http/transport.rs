@@ -161,13 +161,11 @@ impl HttpSession {
         self.endpoint.get(headers).await
     }
 
-    /// Sends a request with `more` headers; the answer to the first one names the session.
-    async fn request(&self, message: Bytes, more: HeaderMap) -> Result<HttpReply, Failure> {
-        let mut headers = self.headers();
-        headers.extend(more);
+    /// Sends a request; the answer to the first one names the session.
+    async fn request(&self, message: Bytes, headers: HeaderMap) -> Result<HttpReply, Failure> {
         let reply = self.endpoint.post(headers, message.clone()).await?;
         if let HttpReply::Refused(refusal) = reply {
-            return Err(self.judge(refusal, &message).await);
+            return Err(Box::pin(self.judge(refusal, &message)).await);
         }
         if let HttpReply::Json(_, headers) | HttpReply::Events(_, headers) = &reply
             && let Some(id) = headers.get(SESSION_ID)
@@ -262,14 +260,15 @@ impl HttpTransport {
         let annotated = (request.method == Method::ToolsCall).then(|| self.annotated());
         let name = request.params.text("name").unwrap_or_default();
         let mut headers = headers::modern(request, annotated.as_ref().and_then(|tools| tools.get(&*name)));
-        headers.extend(headers::trace(request));
+        headers::add_trace(&mut headers, request);
         let endpoint = self.endpoint.clone();
         ResumableResponse::new(Box::pin(async move { endpoint.post(headers, message).await }))
     }
 
     fn legacy(&self, message: Bytes, request: &Request) -> ResumableResponse {
-        let (session, trace) = (self.session.clone(), headers::trace(request));
-        let opening: Opening = Box::pin(async move { session.request(message, trace).await });
+        let (session, mut headers) = (self.session.clone(), self.session.headers());
+        headers::add_trace(&mut headers, request);
+        let opening: Opening = Box::pin(async move { session.request(message, headers).await });
         let session = self.session.clone();
         ResumableResponse::new(opening).resuming(move |event_id, pause| {
             let session = session.clone();

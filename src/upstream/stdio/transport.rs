@@ -4,7 +4,7 @@ use std::pin::Pin;
 use std::sync::Arc;
 use std::time::Duration;
 
-use bytes::{Bytes, BytesMut};
+use bytes::{Buf as _, Bytes};
 use futures_util::future::BoxFuture;
 use futures_util::stream::{StreamExt, once, pending, unfold};
 use parking_lot::Mutex;
@@ -15,7 +15,7 @@ use tokio::sync::mpsc::error::TrySendError;
 use tokio::task::JoinHandle;
 use tokio_util::sync::CancellationToken;
 
-use crate::mcp::{Era, Request};
+use crate::mcp::{Era, Request, one_line};
 use crate::upstream::failure::Failure;
 use crate::upstream::lines::{Line, LineReader};
 use crate::upstream::transport::{Connection, Connector, Incoming, IncomingStream, Transport};
@@ -91,7 +91,7 @@ impl Transport for StdioTransport {
         // Only when it is polled: a caller that drops it earlier assumes that the request was not sent.
         let sending = async move {
             // There is almost always room.
-            match outbox.try_send(one_line(message)) {
+            match outbox.try_send(message) {
                 Ok(()) => Ok(Incoming::Sent),
                 Err(TrySendError::Full(line) | TrySendError::Closed(line)) => {
                     put(outbox, closed, line).await.map(|()| Incoming::Sent)
@@ -102,11 +102,11 @@ impl Transport for StdioTransport {
     }
 
     fn send(&self, message: Bytes) -> BoxFuture<'_, Result<(), Failure>> {
-        Box::pin(put(self.outbox.clone(), self.closed.clone(), one_line(message)))
+        Box::pin(put(self.outbox.clone(), self.closed.clone(), message))
     }
 
     fn try_send(&self, message: Bytes) -> bool {
-        self.outbox.try_send(one_line(message)).is_ok()
+        self.outbox.try_send(message).is_ok()
     }
 
     fn pid(&self) -> Option<u32> {
@@ -142,16 +142,6 @@ async fn put(outbox: mpsc::Sender<Bytes>, closed: CancellationToken, line: Bytes
     if sent { Ok(()) } else { Err(Failure::Closed("it closed its standard input".into())) }
 }
 
-/// The message as one line. Line ends between JSON tokens become spaces; inside strings JSON has none.
-fn one_line(message: Bytes) -> Bytes {
-    let mut line = BytesMut::from(message);
-    for byte in line.iter_mut().filter(|byte| matches!(**byte, b'\n' | b'\r')) {
-        *byte = b' ';
-    }
-    line.extend_from_slice(b"\n");
-    line.freeze()
-}
-
 /// Writes until the transport is closed; cancels `deaf` if the child does not read any more.
 async fn write(
     mut stdin: ChildStdin,
@@ -160,8 +150,8 @@ async fn write(
     deaf: CancellationToken,
 ) {
     let failed = async {
-        while let Some(line) = queue.recv().await {
-            if stdin.write_all(&line).await.is_err() {
+        while let Some(message) = queue.recv().await {
+            if stdin.write_all_buf(&mut one_line(message).chain(&b"\n"[..])).await.is_err() {
                 return deaf.cancel();
             }
         }
@@ -225,6 +215,6 @@ mod tests {
     #[test]
     fn line_ends_inside_a_message_do_not_end_the_line() {
         let pretty = Bytes::from_static(b"{\n  \"a\":\r\n \"x\\ny\"}");
-        assert_eq!(&one_line(pretty)[..], b"{   \"a\":   \"x\\ny\"}\n");
+        assert_eq!(&one_line(pretty)[..], b"{   \"a\":   \"x\\ny\"}");
     }
 }
