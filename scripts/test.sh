@@ -10,7 +10,8 @@ cd "$root" || exit 1
 export CARGO_TERM_COLOR=never
 
 out=$(mktemp)
-trap 'rm -f "$out"' EXIT
+documented=$(mktemp)
+trap 'rm -f "$out" "$documented"' EXIT
 passed=0
 failed=0
 
@@ -41,6 +42,10 @@ count() {
 cargo build --quiet --workspace --tests --bins || exit 1
 programs=${CARGO_TARGET_DIR:-$root/target}/debug
 
+# The documentation gets the processor time that the other tests leave.
+nice -n 19 cargo test --workspace --doc >"$documented" 2>&1 &
+documenting=$!
+
 if cargo nextest --version >/dev/null 2>&1; then
     # Most tests wait for something.
     shown cargo nextest run --workspace --no-fail-fast --status-level fail --final-status-level fail \
@@ -51,8 +56,11 @@ else
     count $? '^test result:'
 fi
 
-shown cargo test --workspace --doc
-count $? '^test result:'
+printf '\n== cargo test --workspace --doc\n'
+wait "$documenting"
+code=$?
+tee "$out" <"$documented"
+count "$code" '^test result:'
 
 ERLMCP_BIN=${ERLMCP_BIN:-$programs/erlmcp-node} shown tests/e2e/run.sh
 count $? '^[0-9]+ passed, [0-9]+ failed$'
