@@ -25,7 +25,7 @@ def test_an_idle_connection_of_each_kind_keeps_no_buffers():
     (figures,) = json.loads(subprocess.check_output(command, env=environment, timeout=200))
     sizes = [size for name, size in figures.items() if name.endswith("KB each")]
     print(figures)
-    # With its buffers a connection takes more than 9 KB. So few connections are measured to about 1 KB.
+    # With its buffers a connection takes more than 8 KB. The bound leaves room for the noise of so few connections.
     assert len(sizes) == 5 and max(sizes) < 5, figures
 
 

@@ -105,6 +105,17 @@ async fn a_client_that_reads_late_loses_no_byte() {
 }
 
 #[tokio::test]
+async fn a_client_that_reads_late_loses_no_byte_of_a_stream_that_fills_the_socket_at_once() {
+    let server = Server::with(|config| config.http.body_bytes_max = 16_000_000).await;
+    let (session, mut wire, text) = (server.session().await, server.wire().await, "x".repeat(12_000_000));
+    let call = json!({ "jsonrpc": "2.0", "id": 1, "method": "tools/call",
+        "params": { "name": "echo", "arguments": { "text": text } } });
+    wire.send_post(&[("mcp-session-id", &session), ("accept", "text/event-stream")], &call.to_string()).await;
+    wire.stream().await;
+    assert!(wire.message().await.unwrap().json()["result"]["echo"]["text"] == text);
+}
+
+#[tokio::test]
 async fn the_body_of_a_get_is_never_taken_for_a_request() {
     let server = Server::start().await;
     let (session, mut wire) = (server.session().await, server.wire().await);

@@ -171,6 +171,10 @@ impl Wire {
             if !self.chunk().await {
                 return None;
             }
+            // A long event is searched once, not after each of its chunks.
+            while !self.text.ends_with('\n') {
+                self.chunk().await.then_some(())?;
+            }
         }
     }
 
