@@ -7,6 +7,7 @@ Each case breaks something for two leases of 3 s while clients are connected to 
 import json
 import os
 import shutil
+import signal
 import subprocess
 import time
 
@@ -187,7 +188,11 @@ def test_a_node_whose_store_is_damaged_joins_again_by_itself(place):
 def test_a_copy_of_a_data_directory_is_reported_by_both_sides(place, tmp_path):
     _, (node, _) = place.voters()
     copy = tmp_path / "data" / f"cluster{node}"
+    # A copy that is made while the node writes can be damaged, and then joins as a new node.
+    place.processes[node].send_signal(signal.SIGSTOP)
+    os.waitid(os.P_PID, place.processes[node].pid, os.WSTOPPED)
     shutil.copytree(disk_of(place, node), copy, ignore=shutil.ignore_patterns("*.sock"))
+    place.processes[node].send_signal(signal.SIGCONT)
     shutil.copy(place.directory / "data" / "cluster.secret", tmp_path / "data")
     moved = {
         "ERLMCP_DATA_DIR": str(tmp_path / "data"),

@@ -79,6 +79,8 @@ def sdk_server():
     server.wait(10)
 
 
+# The server has one second to end each call. Beside other tests it can be too slow for that.
+@pytest.mark.alone
 def test_calls_whose_clients_do_not_come_back_are_cancelled_and_take_nothing(new_node, tmp_path, sdk_server):
     # One address may have half of all requests.
     gateway = f"[gateway]\nparked_ms = 3000\nqueue_requests_max = {2 * LEFT + 50}"
