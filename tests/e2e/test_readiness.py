@@ -3,11 +3,13 @@
 import re
 import time
 
+import pytest
 from node import call_tool, request, wait_for
 
 LEASE_S = 3.0
 
 
+@pytest.mark.alone
 def test_without_a_majority_nodes_stay_ready_and_say_what_they_serve(new_cluster):
     cluster = new_cluster(extra_environment={"ERLMCP_QUOTA_LEASE_MS": str(int(LEASE_S * 1000))})
     cluster.script("start")
