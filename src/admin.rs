@@ -1,4 +1,4 @@
-//! AdminRoutes for operators and their tools: health, the cluster as this node knows it, and actions.
+//! Routes for operators and their tools: health, the cluster as this node knows it, and actions.
 //!
 //! Reading is open to every client that reaches the port; actions need the admin token.
 
@@ -17,7 +17,7 @@ mod tools;
 
 pub(crate) use health::is_draining;
 pub use health::{NotReady, Readiness};
-pub use routes::{Admin, AdminOptions, AdminRoutes, Reload};
+pub use routes::{Admin, AdminRoutes, Reload};
 pub use socket::{for_owner, open_socket, socket_path};
 pub use status::StatusSource;
 pub use token::{AdminToken, TOKEN_BYTES_MIN, TokenError};

@@ -1,47 +1,35 @@
 //! The clocks: the only file of this crate that reads one.
 //!
-//! All other code takes time as an argument, so that tests control it. There are two clocks. Durations use a
-//! monotonic clock that also counts while the machine sleeps, because a lease must end during a suspend.
-//! Dates use the calendar, which may jump; no lease or expiry may depend on it.
+//! Code that decides by time takes it as an argument, so that tests control it. There are two clocks.
+//! Durations use a monotonic clock that also counts while the machine sleeps, because a lease must end during
+//! a suspend. Dates use the calendar, which may jump; no lease or expiry may depend on it.
 
 use std::time::Duration;
 
 use rustix::time::{ClockId, Timespec, clock_gettime};
 
-/// A handle for the clocks of this machine. Cheap to copy.
-#[derive(Clone, Copy, Debug, Default)]
-pub struct Clock;
+/// Milliseconds since the machine started, including suspended time (`CLOCK_BOOTTIME`). Never goes back.
+#[must_use]
+pub fn monotonic_ms() -> u64 {
+    millis(clock_gettime(ClockId::Boottime))
+}
 
-impl Clock {
-    /// The handle.
-    #[must_use]
-    pub const fn new() -> Self {
-        Clock
-    }
+/// Microseconds on the same clock, for measuring latencies.
+#[must_use]
+pub fn monotonic_us() -> u64 {
+    u64::try_from(since_zero(clock_gettime(ClockId::Boottime)).as_micros()).unwrap_or(u64::MAX)
+}
 
-    /// Milliseconds since the machine started, including suspended time (`CLOCK_BOOTTIME`). Never goes back.
-    #[must_use]
-    pub fn monotonic_ms(&self) -> u64 {
-        millis(clock_gettime(ClockId::Boottime))
-    }
+/// Processor time that this process has used, in microseconds.
+#[must_use]
+pub fn cpu_us() -> u64 {
+    u64::try_from(since_zero(clock_gettime(ClockId::ProcessCPUTime)).as_micros()).unwrap_or(u64::MAX)
+}
 
-    /// Microseconds on the same clock, for measuring latencies.
-    #[must_use]
-    pub fn monotonic_us(&self) -> u64 {
-        u64::try_from(since_zero(clock_gettime(ClockId::Boottime)).as_micros()).unwrap_or(u64::MAX)
-    }
-
-    /// Processor time that this process has used, in microseconds.
-    #[must_use]
-    pub fn cpu_us(&self) -> u64 {
-        u64::try_from(since_zero(clock_gettime(ClockId::ProcessCPUTime)).as_micros()).unwrap_or(u64::MAX)
-    }
-
-    /// Milliseconds since 1970 UTC by the calendar, which may jump.
-    #[must_use]
-    pub fn unix_ms(&self) -> u64 {
-        millis(clock_gettime(ClockId::Realtime))
-    }
+/// Milliseconds since 1970 UTC by the calendar, which may jump.
+#[must_use]
+pub fn unix_ms() -> u64 {
+    millis(clock_gettime(ClockId::Realtime))
 }
 
 fn millis(time: Timespec) -> u64 {
@@ -59,10 +47,9 @@ mod tests {
 
     #[test]
     fn monotonic_time_never_goes_back() {
-        let clock = Clock::new();
-        let mut last = clock.monotonic_us();
+        let mut last = monotonic_us();
         for _ in 0..1000 {
-            let now = clock.monotonic_us();
+            let now = monotonic_us();
             assert!(now >= last, "{now} came after {last}");
             last = now;
         }
@@ -70,10 +57,9 @@ mod tests {
 
     #[test]
     fn the_units_agree_with_each_other() {
-        let clock = Clock::new();
-        let (ms, us) = (clock.monotonic_ms(), clock.monotonic_us());
+        let (ms, us) = (monotonic_ms(), monotonic_us());
         assert!(us / 1000 - ms < 1000, "{ms} ms and {us} us");
-        let unix_ms = clock.unix_ms();
+        let unix_ms = unix_ms();
         assert!(unix_ms > 1_700_000_000_000, "the calendar reads {unix_ms}, before this was written");
     }
 }

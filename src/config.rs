@@ -31,7 +31,7 @@ pub use files::FilesPlan;
 pub use fixed::FIXED;
 pub use gateway::{Gateway, Instances, Transport, Upstream};
 pub use key::{Fallback, Key, Kind};
-pub use overlay::{Element, Settings, Sources};
+pub use overlay::{Settings, Sources};
 pub use planned::PLANNED;
 pub use process::{Admin, Format, Monitor, Runtime, Telemetry};
 pub use quota::{Budget, Lease, Never, Quota};

@@ -40,7 +40,7 @@ use call::{PendingCall, StreamItem};
 use revision::{Revision, VersionHeader, detect_revision, parse_revision};
 
 use crate::admission::{ClientRates, SharedBudget};
-use crate::clock::Clock;
+use crate::clock;
 use crate::config::ServiceConfig;
 use crate::drain::{Arrival, DrainState};
 use crate::mcp::{Era, Id, Message, Method, RawJson, RawObject, Request, RpcError, parse};
@@ -65,8 +65,6 @@ pub struct ExchangeOptions {
     pub config: Arc<ServiceConfig>,
     /// Open `subscriptions/listen` streams; [`LISTENERS_MAX`] but in tests.
     pub listeners_max: usize,
-    /// Time.
-    pub clock: Clock,
     /// Whether new clients are let in.
     pub drain: DrainState,
     /// Cancelled to drain: listening streams end with a result, own tasks stop.
@@ -87,7 +85,6 @@ pub struct Exchange {
     server_info: RawJson,
     discovered: lists::Discovered,
     config: Arc<ServiceConfig>,
-    clock: Clock,
     drain: DrainState,
     stop: CancellationToken,
     sessions: Sessions,
@@ -133,7 +130,6 @@ impl Exchange {
             server_info: options.server_info,
             discovered: lists::Discovered::default(),
             config: options.config,
-            clock: options.clock,
             drain: options.drain,
             stop: options.stop,
             budget: options.budget,
@@ -181,7 +177,7 @@ impl Exchange {
     /// one.
     fn check_form(&self, request: &mut Request, from: &MessageOrigin) -> Result<(), RpcError> {
         if let Some(sent) = &from.headers {
-            headers::check(sent, request, |tool| self.router.header_params(Era::Modern, tool))?;
+            headers::check(sent, request, |tool| self.router.routes().header_params(Era::Modern, tool))?;
             request.param_headers = headers::params(sent);
         }
         if request.method == Method::Listen && !from.takes_stream {
@@ -336,13 +332,13 @@ impl Exchange {
     fn end(&self, session: &Arc<Session>) {
         if self.sessions.end(session) {
             self.recorder.sessions_ended(1);
-            self.router.session_ended(session.id());
+            self.router.routes().session_ended(session.id());
         }
     }
 
     /// Ends the session that is first in line; false if there is none.
     fn give_way(&self, shortage: Shortage) -> bool {
-        let idle = self.sessions.first_to_go(shortage, self.clock.monotonic_ms());
+        let idle = self.sessions.first_to_go(shortage, clock::monotonic_ms());
         idle.inspect(|session| {
             self.recorder.session_displaced();
             self.end(session);
@@ -370,7 +366,7 @@ impl Exchange {
 
     /// Counts the answer to a request that began at `started_us`, with the code of its error if it is one.
     fn count_answer(&self, method: &Method, started_us: u64, error_code: Option<i64>) {
-        let micros = self.clock.monotonic_us().saturating_sub(started_us);
+        let micros = clock::monotonic_us().saturating_sub(started_us);
         self.recorder.answered(method, micros, error_code);
     }
 

@@ -23,6 +23,7 @@ mod task_list;
 #[cfg(test)]
 mod task_tests;
 
+pub use dispatch::Routes;
 pub use headers::HeaderParam;
 pub use router::Router;
 pub use task_key::TaskKey;

@@ -21,7 +21,7 @@ pub(super) async fn show(State(admin): State<Arc<Admin>>) -> Json<WithNodes<Budg
 }
 
 fn report(admin: &Admin, ledger: &Ledger) -> BudgetReport {
-    let upstreams = (admin.source.upstreams)();
+    let upstreams = admin.source.upstreams.health();
     let is_configured = |name: &Tenant| {
         name.as_str() == CLUSTER_BUDGET
             || upstreams.iter().any(|upstream| of_upstream(name) == Some(&upstream.name))

@@ -9,6 +9,7 @@ use erlmcp_raft::ReplicaStatus;
 use rustix::process::{Resource, getrlimit};
 
 use super::status::StatusSource;
+use crate::clock;
 use crate::memory;
 
 impl StatusSource {
@@ -18,7 +19,7 @@ impl StatusSource {
         let figures = self.recorder.figures();
         let gate = self.gate.in_numbers();
         let view = self.replica.view().borrow().clone();
-        let now_ms = self.clock.monotonic_ms();
+        let now_ms = clock::monotonic_ms();
         let others = replica.peers.iter().filter(|peer| self.cluster.heard(peer.id, now_ms).is_gone);
         let first_term = *self.first_term.get_or_init(|| replica.term);
         for (figure, value) in [
@@ -41,7 +42,7 @@ impl StatusSource {
             (Figure::StoreSyncLast, replica.store.fsync_last_us),
             (Figure::StoreSyncMax, replica.store.fsync_max_us),
             (Figure::StartTime, self.started_unix_ms.saturating_mul(1000)),
-            (Figure::CpuTime, self.clock.cpu_us()),
+            (Figure::CpuTime, clock::cpu_us()),
             (Figure::Memory, memory::resident().unwrap_or_default()),
             (Figure::OpenFiles, open_files().unwrap_or_default()),
             (Figure::OpenFilesMax, getrlimit(Resource::Nofile).current.unwrap_or_default()),
@@ -56,7 +57,7 @@ impl StatusSource {
         ];
         figures.set_all(Figure::PeerRefused, reasons.map(|(reason, count)| (reason.to_owned(), count)));
         figures.set_all(Figure::BuildInfo, [(env!("CARGO_PKG_VERSION").to_owned(), 1)]);
-        let upstreams = (self.upstreams)();
+        let upstreams = self.upstreams.health();
         let each = |value: fn(&crate::api::Upstream) -> u64| {
             upstreams.iter().map(move |upstream| (upstream.name.clone(), value(upstream))).collect::<Vec<_>>()
         };
@@ -78,7 +79,6 @@ fn open_files() -> Option<u64> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::clock::Clock;
 
     #[test]
     fn the_process_is_measured() {
@@ -86,8 +86,7 @@ mod tests {
         let before = open_files().unwrap();
         let _files: Vec<_> = (0..50).map(|_| fs::File::open("/dev/null").unwrap()).collect();
         assert!(open_files().unwrap() >= before + 40, "other tests open and close some too");
-        let clock = Clock::new();
-        let used_us = clock.cpu_us();
-        while clock.cpu_us() == used_us {}
+        let used_us = clock::cpu_us();
+        while clock::cpu_us() == used_us {}
     }
 }

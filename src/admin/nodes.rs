@@ -9,6 +9,7 @@ use serde_json::{Value, json};
 
 use super::status::StatusSource;
 use crate::api::{Figures, InCluster, Latency, Member, NodeFigures, Sums, Upstream, WithNodes};
+use crate::clock;
 
 /// Length of the time for which the percentiles of an upstream are shown.
 const UPSTREAM_SPAN: &str = "15m";
@@ -28,7 +29,7 @@ struct Node {
 impl Nodes {
     /// The members as `source` sees them now.
     pub(super) fn now(source: &StatusSource, replica: &ReplicaStatus) -> Nodes {
-        let (me, now_ms) = (replica.node, source.clock.monotonic_ms());
+        let (me, now_ms) = (replica.node, clock::monotonic_ms());
         let report = |member: &Member| match member.id == me {
             true => Some(source.report(replica)),
             false => {

@@ -66,26 +66,15 @@ fn wanted(known: &Limits, order: &SetQuota) -> Result<Limits, String> {
         return Err("nothing to set: give connections, lease_ms or guaranteed_percent".to_owned());
     }
     // A number beyond 32 bits is as much out of range as the largest of them.
-    let number = |value: u64| u32::try_from(value).unwrap_or(u32::MAX);
     let mut limits = known.clone();
-    if let Some(connections) = order.connections {
-        limits.connections = number(connections);
-        if let Some(problem) = limits.problem() {
-            return Err(format!("{problem}; {connections} is not"));
-        }
-    }
-    if let Some(ms) = order.lease_ms {
-        limits.lease_ms = Some(number(ms));
-        if let Some(problem) = limits.problem() {
-            return Err(format!("{problem}; {ms} is not"));
-        }
-    }
-    if let Some(percent) = order.guaranteed_percent {
-        limits.guaranteed_percent = number(percent);
-        if let Some(problem) = limits.problem() {
-            return Err(format!("{problem}; {percent} is not"));
-        }
-    }
+    let mut change = |value: Option<u64>, set: fn(&mut Limits, u32)| {
+        let Some(value) = value else { return Ok(()) };
+        set(&mut limits, u32::try_from(value).unwrap_or(u32::MAX));
+        limits.problem().map_or(Ok(()), |problem| Err(format!("{problem}; {value} is not")))
+    };
+    change(order.connections, |limits, connections| limits.connections = connections)?;
+    change(order.lease_ms, |limits, ms| limits.lease_ms = Some(ms))?;
+    change(order.guaranteed_percent, |limits, percent| limits.guaranteed_percent = percent)?;
     Ok(limits)
 }
 

@@ -132,7 +132,7 @@ pub(super) async fn upstreams(
     match check_token(&admin, &headers, owner.is_some()) {
         Ok(()) => {
             let nodes = admin.source.nodes();
-            let all = (admin.source.upstreams)().into_iter().map(|one| nodes.complete(one));
+            let all = admin.source.upstreams.health().into_iter().map(|one| nodes.complete(one));
             Json(all.collect::<Vec<_>>()).into_response()
         }
         Err(refused) => *refused,

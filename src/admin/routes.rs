@@ -30,7 +30,7 @@ pub type AdminRoutes = Router;
 pub type Reload = Box<dyn Fn(bool) -> Result<Reloaded, String> + Send + Sync>;
 
 /// State shared by the routes.
-pub struct AdminOptions {
+pub struct Admin {
     /// Source of the status.
     pub source: Arc<StatusSource>,
     /// Token that an order must carry.
@@ -43,20 +43,10 @@ pub struct AdminOptions {
     pub rates: Option<Arc<ClientRates>>,
 }
 
-/// The admin surface of one node.
-pub struct Admin {
-    pub(super) source: Arc<StatusSource>,
-    pub(super) token: AdminToken,
-    host_check: HostCheck,
-    pub(super) reload: Reload,
-    pub(super) rates: Option<Arc<ClientRates>>,
-}
-
 impl Admin {
     /// The routes, to be merged with those for clients.
-    pub fn routes(options: AdminOptions) -> Router {
-        let AdminOptions { source, token, host_check, reload, rates } = options;
-        let admin = Arc::new(Admin { source, token, host_check, reload, rates });
+    pub fn routes(self) -> Router {
+        let admin = Arc::new(self);
         let cluster = Router::new()
             .route("/cluster/status", get(status))
             .route("/cluster/members", part(|s| Members::Object { members: s.members }, &[Group::Cluster]))
@@ -121,7 +111,7 @@ async fn metrics(State(admin): State<Arc<Admin>>, headers: HeaderMap) -> Respons
 async fn ready(State(admin): State<Arc<Admin>>, uri: Uri) -> Response {
     let reasons = admin.source.not_ready_because();
     if reasons.is_empty() {
-        let starting = (admin.source.untried_upstreams)();
+        let starting = admin.source.upstreams.untried();
         let starting = starting.iter().map(|name| format!("- upstream {name} is still starting\n"));
         return (StatusCode::OK, format!("ready\n{}", starting.collect::<String>())).into_response();
     }

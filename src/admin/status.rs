@@ -16,9 +16,10 @@ use crate::api::{
     ClusterPart, Connections, Health, Latency, Member, NodePart, Quota, Serving, Standing, State, Status,
     Throughput, Upstream,
 };
-use crate::clock::Clock;
+use crate::clock;
 use crate::monitor::{ClusterFigures, Contact, FiguresMessage, Heard, Recorder};
 use crate::telemetry::Collector;
+use crate::upstream::Upstreams;
 
 /// Figures of the cluster and of each node in the status. Those of tools and upstreams would be too many.
 const IN_STATUS: &[Group] =
@@ -38,8 +39,6 @@ pub struct StatusSource {
     pub first_term: OnceLock<u64>,
     /// Whether the node is ready for new clients.
     pub readiness: Readiness,
-    /// The clock.
-    pub clock: Clock,
     /// The name that the configuration gives the cluster.
     pub cluster_name: String,
     /// Address at which clients reach this node.
@@ -52,20 +51,18 @@ pub struct StatusSource {
     pub started_unix_ms: u64,
     /// Monotonic time of the start, in milliseconds.
     pub started_ms: u64,
-    /// State of each upstream.
-    pub upstreams: Box<dyn Fn() -> Vec<Upstream> + Send + Sync>,
+    /// The servers behind this node.
+    pub upstreams: Arc<Upstreams>,
     /// A line for each node with other upstreams than this one.
     pub differences: Box<dyn Fn() -> Vec<String> + Send + Sync>,
-    /// The upstreams that were not tried to the end yet.
-    pub untried_upstreams: Box<dyn Fn() -> Vec<String> + Send + Sync>,
-    /// For how long after the start they are waited for, in milliseconds.
+    /// Longest wait for the first start of the upstreams, in milliseconds.
     pub upstreams_wait_ms: u64,
 }
 
 impl StatusSource {
     /// Keeps the figures for the rates; once a second.
     pub fn sample(&self) {
-        self.history.lock().sample(self.recorder.figures(), self.clock.monotonic_ms());
+        self.history.lock().sample(self.recorder.figures(), clock::monotonic_ms());
     }
 
     /// The reasons why new clients should use another node; empty means ready. Health checks need only this.
@@ -77,8 +74,8 @@ impl StatusSource {
     pub(super) fn reasons(&self, replica: &ReplicaStatus, view: &View) -> Vec<NotReady> {
         let share = self.gate.readiness();
         let mut reasons = self.readiness.reasons(replica, view, share == ShareReadiness::Ready);
-        if self.clock.monotonic_ms() - self.started_ms < self.upstreams_wait_ms {
-            let untried = (self.untried_upstreams)();
+        if clock::monotonic_ms() - self.started_ms < self.upstreams_wait_ms {
+            let untried = self.upstreams.untried();
             if !untried.is_empty() {
                 reasons.push(NotReady::Upstreams(untried));
             }
@@ -105,12 +102,12 @@ impl StatusSource {
     /// Sends all figures to a collector.
     pub async fn send_metrics(&self, collector: &Collector) {
         let figures = self.measured(&self.replica.status());
-        collector.send_metrics(figures, self.started_unix_ms, self.clock.unix_ms()).await;
+        collector.send_metrics(figures, self.started_unix_ms, clock::unix_ms()).await;
     }
 
     /// All figures of this node now.
     pub(super) fn report(&self, replica: &ReplicaStatus) -> Report {
-        let (figures, now_ms) = (self.measured(replica), self.clock.monotonic_ms());
+        let (figures, now_ms) = (self.measured(replica), clock::monotonic_ms());
         self.history.lock().report(figures, now_ms, self.started_unix_ms)
     }
 
@@ -130,7 +127,7 @@ impl StatusSource {
     /// Problems of disks and links of all nodes, by their newest messages.
     pub(super) fn problems(&self, replica: &ReplicaStatus) -> Vec<String> {
         let line = |node: u64, problem: &String| format!("node {node}: {problem}");
-        let now_ms = self.clock.monotonic_ms();
+        let now_ms = clock::monotonic_ms();
         let mut problems: Vec<String> =
             replica.problems.iter().map(|problem| line(replica.node, problem)).collect();
         for peer in &replica.peers {
@@ -178,7 +175,7 @@ impl StatusSource {
                 role: replica.role.into(),
                 ready: not_ready_because.is_empty(),
                 version: env!("CARGO_PKG_VERSION").to_owned(),
-                uptime_s: (self.clock.monotonic_ms() - self.started_ms) / 1000,
+                uptime_s: (clock::monotonic_ms() - self.started_ms) / 1000,
                 started_at_unix_ms: self.started_unix_ms,
                 not_ready_because: not_ready_because.clone(),
             },
@@ -214,7 +211,9 @@ impl StatusSource {
             peer_port: Some(replica.turned_away),
             problems,
             differences: (self.differences)(),
-            upstreams: (self.upstreams)()
+            upstreams: self
+                .upstreams
+                .health()
                 .into_iter()
                 .map(|one| nodes.complete(Upstream { cause: None, ..one }))
                 .collect(),
@@ -260,7 +259,7 @@ impl StatusSource {
             last_contact_ms: Some(0),
         };
         let leader = leader(replica);
-        let now_ms = self.clock.monotonic_ms();
+        let now_ms = clock::monotonic_ms();
         let of_leader = leader.map(|leader| self.cluster.heard(leader, now_ms));
         let peers = replica.peers.iter().map(|peer| {
             let heard = self.cluster.heard(peer.id, now_ms);

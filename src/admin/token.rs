@@ -8,7 +8,8 @@ use std::path::{Path, PathBuf};
 use axum::http::HeaderMap;
 use axum::http::header::AUTHORIZATION;
 use ring::hmac;
-use ring::rand::SystemRandom;
+
+use crate::random;
 
 /// Why the token file cannot be used.
 #[derive(Debug, thiserror::Error)]
@@ -57,9 +58,7 @@ impl AdminToken {
     }
 
     fn from_text(token: &str) -> AdminToken {
-        let Ok(key) = hmac::Key::generate(hmac::HMAC_SHA256, &SystemRandom::new()) else {
-            unreachable!("the operating system returned no random numbers")
-        };
+        let key = hmac::Key::new(hmac::HMAC_SHA256, &random::bytes::<32>());
         let tag = hmac::sign(&key, token.as_bytes());
         AdminToken { key, tag }
     }

@@ -15,7 +15,7 @@ use parking_lot::Mutex;
 use tokio::sync::Notify;
 use tokio_util::sync::CancellationToken;
 
-use crate::clock::Clock;
+use crate::clock;
 use crate::refusal::Refusal;
 
 /// Admits connections; a clone is the same gate.
@@ -23,7 +23,6 @@ use crate::refusal::Refusal;
 pub struct Gate(Arc<GateInner>);
 
 struct GateInner {
-    clock: Clock,
     figures: Arc<Register>,
     state: Mutex<GateState>,
     /// The agent has work earlier than it reported last.
@@ -47,7 +46,7 @@ struct GateState {
 /// A time for which connections are served. When it ends, each asks whether it may stay for the next.
 #[derive(Debug, Default)]
 pub struct Turn {
-    /// End of service, in milliseconds of [`Clock::monotonic_ms`].
+    /// End of service, in milliseconds of [`clock::monotonic_ms`].
     end_ms: AtomicU64,
     closing: CancellationToken,
 }
@@ -115,7 +114,7 @@ impl Slot {
         }
     }
 
-    /// Time at which the connection is to be closed, in milliseconds of [`Clock::monotonic_ms`]; `None` while
+    /// Time at which the connection is to be closed, in milliseconds of [`clock::monotonic_ms`]; `None` while
     /// it may stay.
     #[must_use]
     pub fn ends_ms(&self) -> Option<u64> {
@@ -137,7 +136,7 @@ impl GateInner {
     /// One step under the lock. Wakes the task that carries out the agent's decisions if one is due earlier
     /// than it knows.
     fn step<T>(&self, act: impl FnOnce(&mut GateState, u64) -> T) -> T {
-        let now_ms = self.clock.monotonic_ms();
+        let now_ms = clock::monotonic_ms();
         let mut state = self.state.lock();
         let done = act(&mut state, now_ms);
         let wake_ms = state.agent.wake_ms();
@@ -190,7 +189,7 @@ pub struct Use {
 impl Gate {
     /// A gate without a share: it admits no clients until the agent has one. Refusals count in `figures`.
     #[must_use]
-    pub fn new(settings: Settings, clock: Clock, figures: Arc<Register>) -> Gate {
+    pub fn new(settings: Settings, figures: Arc<Register>) -> Gate {
         let mut state = GateState {
             agent: Agent::new(settings),
             ceiling: settings.ceiling,
@@ -202,12 +201,12 @@ impl Gate {
         state.follow();
         let has_budgets = AtomicBool::new(true);
         let (state, wake) = (Mutex::new(state), Notify::new());
-        Gate(Arc::new(GateInner { clock, figures, state, wake, has_budgets }))
+        Gate(Arc::new(GateInner { figures, state, wake, has_budgets }))
     }
 
     /// The gate of a server without a cluster: it always admits up to this number of connections.
     #[must_use]
-    pub fn alone(connections: u32, clock: Clock) -> Gate {
+    pub fn alone(connections: u32) -> Gate {
         let identity = Identity {
             node: 1,
             incarnation: Default::default(),
@@ -216,7 +215,7 @@ impl Gate {
             nodes_expected: 1,
         };
         // Kept without any cluster.
-        Gate::new(Settings { identity, kept: connections, ceiling: connections }, clock, Arc::default())
+        Gate::new(Settings { identity, kept: connections, ceiling: connections }, Arc::default())
     }
 
     /// Admits a connection that has just been accepted.
@@ -273,7 +272,7 @@ impl Gate {
     /// reduced.
     #[must_use]
     pub fn replaces(&self) -> bool {
-        let now_ms = self.0.clock.monotonic_ms();
+        let now_ms = clock::monotonic_ms();
         self.0.state.lock().agent.lease().replaces(now_ms)
     }
 
@@ -329,7 +328,7 @@ impl Gate {
         loop {
             let woken = self.0.wake.notified();
             let wake_ms = self.0.state.lock().wake_ms;
-            let left_ms = wake_ms.saturating_sub(self.0.clock.monotonic_ms());
+            let left_ms = wake_ms.saturating_sub(clock::monotonic_ms());
             if left_ms == 0 {
                 return;
             }
@@ -345,14 +344,14 @@ impl Gate {
     /// Whether clients should be sent here, judging by the share.
     #[must_use]
     pub fn readiness(&self) -> Readiness {
-        let now_ms = self.0.clock.monotonic_ms();
+        let now_ms = clock::monotonic_ms();
         self.0.state.lock().agent.readiness(now_ms)
     }
 
     /// The gate in numbers.
     #[must_use]
     pub fn in_numbers(&self) -> Use {
-        let now_ms = self.0.clock.monotonic_ms();
+        let now_ms = clock::monotonic_ms();
         let by_reason = self.0.figures.by_label(Figure::ConnectionsRefused);
         let refused = [Refusal::LimitReached, Refusal::ConnectionsFull]
             .iter()
@@ -381,9 +380,9 @@ mod tests {
 
     #[test]
     fn a_gate_alone_admits_its_connections_and_takes_them_back() {
-        let gate = Gate::alone(2, Clock::new());
+        let gate = Gate::alone(2);
         let (one, two) = (gate.admit().unwrap(), gate.admit().unwrap());
-        assert!(!one.turn().is_over(Clock::new().monotonic_ms()));
+        assert!(!one.turn().is_over(clock::monotonic_ms()));
         assert_eq!(gate.admit().err(), Some(Refusal::ConnectionsFull));
         assert!(gate.replaces(), "one that ends is replaced");
         gate.count_refused(Refusal::ConnectionsFull);
@@ -402,21 +401,21 @@ mod tests {
             start: 1,
             nodes_expected: 1,
         };
-        let gate = Gate::new(Settings { identity, kept: 0, ceiling: 9 }, Clock::new(), Arc::default());
+        let gate = Gate::new(Settings { identity, kept: 0, ceiling: 9 }, Arc::default());
         assert_eq!(gate.admit().err(), Some(Refusal::NoShare));
         assert_eq!(gate.readiness(), Readiness::NoShare);
     }
 
     #[tokio::test]
     async fn connections_close_when_there_is_no_place_for_them_any_more() {
-        let gate = Gate::alone(2, Clock::new());
+        let gate = Gate::alone(2);
         let slot = gate.admit().unwrap();
         let turn = slot.turn();
         gate.lose_all();
         slot.lost().await;
-        let left_ms = slot.ends_ms().unwrap().saturating_sub(Clock::new().monotonic_ms());
+        let left_ms = slot.ends_ms().unwrap().saturating_sub(clock::monotonic_ms());
         tokio::time::sleep(Duration::from_millis(left_ms)).await;
-        assert!(turn.is_over(Clock::new().monotonic_ms()) && slot.stay().is_none());
+        assert!(turn.is_over(clock::monotonic_ms()) && slot.stay().is_none());
         assert_eq!(gate.admit().err(), Some(Refusal::NoShare));
     }
 }

@@ -11,7 +11,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use parking_lot::Mutex;
 
 use crate::api::{BlockedAddress, LimitsReport, RefusedAddress};
-use crate::clock::Clock;
+use crate::clock;
 use crate::config::ServiceConfig;
 
 /// Addresses that are remembered.
@@ -30,7 +30,6 @@ pub(super) struct Offenders {
     /// Refusals within a minute after which an address is blocked; 0 is never.
     block_after: u32,
     block_ms: u64,
-    clock: Clock,
     known: Mutex<HashMap<IpAddr, Offender>>,
     /// When old addresses were last forgotten.
     cleaned_ms: AtomicU64,
@@ -56,7 +55,6 @@ impl Offenders {
         Offenders {
             block_after: config.limits.block_after_violations,
             block_ms: u64::from(config.limits.block_s) * 1000,
-            clock: Clock::new(),
             known: Mutex::default(),
             cleaned_ms: AtomicU64::new(0),
             last_end_ms: AtomicU64::new(0),
@@ -65,7 +63,7 @@ impl Offenders {
 
     /// Changes what is known of `address`, if there is room for one more.
     fn with(&self, address: IpAddr, act: impl FnOnce(&mut Offender, u64)) {
-        let now_ms = self.clock.monotonic_ms();
+        let now_ms = clock::monotonic_ms();
         let mut known = self.known.lock();
         if known.len() >= KNOWN_MAX && !known.contains_key(&address) {
             // A flood from many addresses must not search all of them each time.
@@ -116,19 +114,19 @@ impl Offenders {
 
     /// Whether new connections of `address` get no answer.
     pub(super) fn is_blocked(&self, address: IpAddr) -> bool {
-        let now_ms = self.clock.monotonic_ms();
+        let now_ms = clock::monotonic_ms();
         now_ms < self.last_end_ms.load(Ordering::Relaxed)
             && self.known.lock().get(&address).is_some_and(|offender| now_ms < offender.blocked_until_ms)
     }
 
     /// Forgets an address; false if it was not blocked.
     pub(super) fn unblock(&self, address: IpAddr) -> bool {
-        let now_ms = self.clock.monotonic_ms();
+        let now_ms = clock::monotonic_ms();
         self.known.lock().remove(&address).is_some_and(|offender| now_ms < offender.blocked_until_ms)
     }
 
     pub(super) fn report(&self) -> LimitsReport {
-        let now_ms = self.clock.monotonic_ms();
+        let now_ms = clock::monotonic_ms();
         let known = self.known.lock();
         let blocked = known.iter().filter(|(_, offender)| now_ms < offender.blocked_until_ms);
         let mut blocked: Vec<_> = blocked

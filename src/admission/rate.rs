@@ -341,9 +341,8 @@ mod tests {
         assert!((CLIENTS_MAX..CLIENTS_MAX * 2).contains(&passed), "{passed}");
         assert_eq!(rates.messages.buckets.len(), CLIENTS_MAX);
         // One message is paid for after 10 ms.
-        let clock = crate::clock::Clock::new();
-        let end_ms = clock.monotonic_ms() + 10_000;
-        while !rates.messages.buckets.is_empty() && clock.monotonic_ms() < end_ms {
+        let end_ms = crate::clock::monotonic_ms() + 10_000;
+        while !rates.messages.buckets.is_empty() && crate::clock::monotonic_ms() < end_ms {
             rates.messages.buckets.retain_recent();
         }
         assert!(rates.messages.buckets.is_empty());

@@ -1,7 +1,6 @@
 //! The connection limit: how it is shared out by node, and the order that sets it.
 
 use std::fmt;
-use std::str::FromStr;
 
 use serde::{Deserialize, Serialize};
 
@@ -129,18 +128,6 @@ impl From<Option<u32>> for Lease {
     }
 }
 
-impl FromStr for Lease {
-    type Err = String;
-
-    fn from_str(text: &str) -> Result<Lease, String> {
-        if text == "never" {
-            return Ok(Lease::Word(Never::Never));
-        }
-        let ms = text.parse().map_err(|_| "it must be a whole number of milliseconds, or never".to_owned());
-        ms.map(Lease::Ms)
-    }
-}
-
 impl fmt::Display for Lease {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
@@ -186,9 +173,7 @@ impl NodeShare {
             ("WAITS BECAUSE", dash(self.waits_because.as_ref())),
         ]
     }
-}
 
-impl NodeShare {
     /// Connections that a node keeps which is away, and the way to free them; `None` for any other node.
     #[must_use]
     pub fn away(&self) -> Option<String> {
@@ -242,9 +227,7 @@ mod tests {
             let error = serde_json::from_str::<Lease>(json).unwrap_err().to_string();
             assert!(error.contains("whole number of milliseconds, or \"never\""), "{json}: {error}");
         }
-        assert_eq!("never".parse(), Ok(Lease::from(None)));
-        assert_eq!("3000".parse(), Ok(Lease::Ms(3000)));
-        assert!("3 s".parse::<Lease>().is_err());
+
         let said = [Lease::Ms(30_000), Lease::Ms(3_500), Lease::from(None)].map(|lease| lease.to_string());
         assert_eq!(said, ["30 s", "3500 ms", "never"]);
     }

@@ -4,6 +4,7 @@
 //! repeated here: an action that timed out may have happened, and the message tells how to find out.
 
 use serde::Deserialize as _;
+use serde::de::DeserializeOwned;
 use serde_json::{Value, json};
 
 use crate::api::{Drain, Reload, Reloaded, Remove, Transfer};
@@ -12,7 +13,7 @@ use super::args::{AdminArgs, ReloadArgs, RemoveArgs, TargetArgs, TransferArgs};
 use super::ask::{self, Candidate};
 use super::error::CliError;
 use super::paint::printable;
-use super::status::not_a_node;
+use super::status::{not_a_node, page};
 
 pub(super) async fn drain(args: &TargetArgs, draining: bool) -> Result<String, CliError> {
     let body = json!(Drain { node: args.id, draining });
@@ -25,7 +26,8 @@ pub(super) async fn drain(args: &TargetArgs, draining: bool) -> Result<String, C
     } else {
         format!("node {} is back in service\n", args.id)
     };
-    act(&args.operate, &ask::for_action(&args.operate, Some(args.id))?, "/cluster/drain", &body, done).await
+    let candidates = ask::for_action(&args.operate, Some(args.id))?;
+    act(&args.operate, &candidates, "/cluster/drain", &body, |_, _: Value| done).await
 }
 
 pub(super) async fn remove(args: &RemoveArgs) -> Result<String, CliError> {
@@ -44,7 +46,7 @@ pub(super) async fn remove(args: &RemoveArgs) -> Result<String, CliError> {
             args.id
         )));
     }
-    act(&args.operate, &candidates, "/cluster/remove", &body, done).await
+    act(&args.operate, &candidates, "/cluster/remove", &body, |_, _: Value| done).await
 }
 
 pub(super) async fn transfer(args: &TransferArgs) -> Result<String, CliError> {
@@ -53,7 +55,8 @@ pub(super) async fn transfer(args: &TransferArgs) -> Result<String, CliError> {
         Some(id) => format!("node {id} becomes the leader\n"),
         None => "another node becomes the leader\n".to_string(),
     };
-    act(&args.operate, &ask::for_action(&args.operate, None)?, "/cluster/transfer", &body, done).await
+    let candidates = ask::for_action(&args.operate, None)?;
+    act(&args.operate, &candidates, "/cluster/transfer", &body, |_, _: Value| done).await
 }
 
 /// Reloads each node of this machine. Fails if one of them refuses.
@@ -86,15 +89,18 @@ pub(super) async fn reload(args: &ReloadArgs) -> Result<String, CliError> {
     }
 }
 
-async fn act(
+/// Sends an order to the first of `candidates` that answers. Returns the answer as JSON, or as `draw`
+/// writes it from the node's URL and the answer.
+pub(super) async fn act<T: DeserializeOwned>(
     args: &AdminArgs,
     candidates: &[Candidate],
     path: &str,
     body: &Value,
-    done: String,
+    draw: impl FnOnce(&str, T) -> String,
 ) -> Result<String, CliError> {
-    let token = args.token_file.as_deref();
-    let (url, answer) = ask::operate(candidates, token, path, Some(body)).await?;
-    let value = ask::accepted(&url, &answer)?;
-    Ok(if args.json { format!("{value:#}\n") } else { done })
+    let (url, answer) = ask::operate(candidates, args.token_file.as_deref(), path, Some(body)).await?;
+    if args.json {
+        return Ok(format!("{:#}\n", ask::accepted(&url, &answer)?));
+    }
+    page((url, answer), false, draw)
 }

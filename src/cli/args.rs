@@ -62,25 +62,17 @@ pub(super) enum Command {
     #[command(after_help = "Example: erlmcp-node transfer-leader --to 2")]
     TransferLeader(TransferArgs),
     /// Show or set the cluster's connection limit
-    Quota {
-        #[command(subcommand)]
-        command: QuotaCommand,
-    },
+    #[command(subcommand)]
+    Quota(QuotaCommand),
     /// Show or set how many requests the cluster sends to an upstream
-    Budget {
-        #[command(subcommand)]
-        command: BudgetCommand,
-    },
+    #[command(subcommand)]
+    Budget(BudgetCommand),
     /// Show or unblock addresses that a node refuses because they send too much
-    Limits {
-        #[command(subcommand)]
-        command: LimitsCommand,
-    },
+    #[command(subcommand)]
+    Limits(LimitsCommand),
     /// List or test the MCP servers behind a node
-    Upstream {
-        #[command(subcommand)]
-        command: UpstreamCommand,
-    },
+    #[command(subcommand)]
+    Upstream(UpstreamCommand),
     /// Make running nodes read their configuration again. Only upstreams change without a restart
     #[command(after_help = "Example: erlmcp-node reload\n\
         Without --url it reloads every node of this machine that runs. SIGHUP does the same for one node.\n\

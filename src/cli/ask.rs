@@ -13,7 +13,7 @@ use serde_json::Value;
 use crate::api::Complaint;
 use crate::config::{Config, NODE_ID_MAX};
 
-use super::args::{AdminArgs, ClientArgs, ConfigArgs, HealthcheckArgs};
+use super::args::{AdminArgs, ClientArgs, ConfigArgs};
 use super::error::CliError;
 use super::http::{CallError, HttpAnswer, Way, send};
 use super::paint;
@@ -36,12 +36,11 @@ pub(super) fn for_view(args: &ClientArgs) -> Result<Vec<Candidate>, CliError> {
     views(args.url.as_deref(), args.id, &args.config)
 }
 
-/// The node whose readiness is checked.
-pub(super) fn for_health(args: &HealthcheckArgs) -> Result<Vec<Candidate>, CliError> {
-    views(args.url.as_deref(), Some(args.id), &args.config)
-}
-
-fn views(url: Option<&str>, id: Option<u64>, args: &ConfigArgs) -> Result<Vec<Candidate>, CliError> {
+pub(super) fn views(
+    url: Option<&str>,
+    id: Option<u64>,
+    args: &ConfigArgs,
+) -> Result<Vec<Candidate>, CliError> {
     if let Some(url) = url {
         return Ok(vec![Candidate { id, url: url.trim_end_matches('/').to_string(), node_dir: None }]);
     }

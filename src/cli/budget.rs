@@ -2,14 +2,14 @@
 //! to one upstream.
 
 use erlmcp_ledger::CLUSTER_BUDGET;
-use serde::Deserialize as _;
 use serde_json::json;
 
+use super::admin::act;
 use super::args::{ClientArgs, RemoveBudgetArgs, SetBudgetArgs};
 use super::ask;
 use super::error::CliError;
 use super::paint::printable_lines;
-use super::status::{not_a_node, page};
+use super::status::page;
 use crate::api::{BudgetReport, SetBudget, UPSTREAM_BUDGET};
 
 /// Path of the report and of the order.
@@ -17,7 +17,6 @@ const PATH: &str = "/cluster/budget";
 
 pub(super) async fn show(args: &ClientArgs) -> Result<String, CliError> {
     let candidates = ask::for_view(args)?;
-    let draw = |_: &str, report: BudgetReport| printable_lines(&report.to_string());
     page(ask::get(&candidates, PATH).await?, args.json, draw)
 }
 
@@ -39,13 +38,9 @@ fn name(budget: &str) -> String {
 }
 
 async fn put(order: SetBudget, args: &super::args::AdminArgs) -> Result<String, CliError> {
-    let candidates = ask::for_action(args, None)?;
-    let (url, answer) =
-        ask::operate(&candidates, args.token_file.as_deref(), PATH, Some(&json!(order))).await?;
-    let value = ask::accepted(&url, &answer)?;
-    if args.json {
-        return Ok(format!("{value:#}\n"));
-    }
-    let report = BudgetReport::deserialize(value).map_err(|error| not_a_node(&url, &error))?;
-    Ok(printable_lines(&report.to_string()))
+    act(args, &ask::for_action(args, None)?, PATH, &json!(order), draw).await
+}
+
+fn draw(_url: &str, report: BudgetReport) -> String {
+    printable_lines(&report.to_string())
 }

@@ -67,8 +67,7 @@ pub(super) fn doctor(args: &DoctorArgs) -> Result<String, CliError> {
         draw(&findings, Paint::for_stdout())
     };
     if worst == Verdict::Fail {
-        super::paint::print(&text)
-            .map_err(|source| CliError::System { what: "write to standard output", source })?;
+        super::paint::print(&text)?;
         return Err(CliError::Found("a node cannot run here; see the lines marked as failed".to_string()));
     }
     Ok(text)

@@ -110,7 +110,7 @@ pub enum CliError {
     Identity(String),
     /// The node ended with an error.
     #[error("{0}")]
-    Node(Box<dyn std::error::Error + Send + Sync>),
+    Node(String),
     /// A problem was found and has already been printed.
     #[error("{0}")]
     Found(String),

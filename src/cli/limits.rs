@@ -1,9 +1,8 @@
 //! `limits show` and `limits unblock`: addresses that one node has refused or blocked for their rates.
 
-use std::net::IpAddr;
-
 use serde_json::json;
 
+use super::admin::act;
 use super::args::{ClientArgs, UnblockArgs};
 use super::ask;
 use super::error::CliError;
@@ -23,12 +22,6 @@ pub(super) async fn show(args: &ClientArgs) -> Result<String, CliError> {
 pub(super) async fn unblock(args: &UnblockArgs) -> Result<String, CliError> {
     let candidates = ask::for_action(&args.operate, None)?;
     let order = json!(Unblock { unblock: args.address.to_string() });
-    let (url, answer) =
-        ask::operate(&candidates, args.operate.token_file.as_deref(), PATH, Some(&order)).await?;
-    let value = ask::accepted(&url, &answer)?;
-    Ok(if args.operate.json { format!("{value:#}\n") } else { done(&url, args.address) })
-}
-
-fn done(url: &str, address: IpAddr) -> String {
-    format!("{url} serves {address} again\n")
+    let draw = |url: &str, _: Unblock| format!("{url} serves {} again\n", args.address);
+    act(&args.operate, &candidates, PATH, &order, draw).await
 }

@@ -2,6 +2,8 @@
 
 use std::io::{self, ErrorKind, IsTerminal as _, Write as _};
 
+use super::error::CliError;
+
 /// A colour with a meaning.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Tone {
@@ -93,10 +95,11 @@ pub(super) fn printable_lines(text: &str) -> String {
 }
 
 /// Prints to standard output; a reader that has closed the pipe (`| head`) is not an error.
-pub(super) fn print(text: &str) -> io::Result<()> {
+pub(super) fn print(text: &str) -> Result<(), CliError> {
     let mut out = io::stdout().lock();
     let written = out.write_all(text.as_bytes()).and_then(|()| out.flush());
-    written.or_else(|error| if error.kind() == ErrorKind::BrokenPipe { Ok(()) } else { Err(error) })
+    let failed = written.err().filter(|error| error.kind() != ErrorKind::BrokenPipe);
+    failed.map_or(Ok(()), |source| Err(CliError::System { what: "write to standard output", source }))
 }
 
 /// Prints an error to standard error, every line with the program's name.

@@ -4,14 +4,14 @@
 
 use std::fmt::Write as _;
 
-use serde::Deserialize as _;
 use serde_json::json;
 
+use super::admin::act;
 use super::args::{ClientArgs, SetQuotaArgs};
 use super::ask;
 use super::error::CliError;
 use super::paint::{Grid, Paint, Tone, printable, printable_lines};
-use super::status::{not_a_node, page};
+use super::status::page;
 use crate::api::{NodeShare, QuotaChange, QuotaReport, SetQuota};
 
 /// Path of the report and of the order.
@@ -30,14 +30,8 @@ pub(super) async fn set(args: &SetQuotaArgs) -> Result<String, CliError> {
         lease_ms: args.lease_ms,
         guaranteed_percent: args.guaranteed_percent,
     });
-    let (url, answer) =
-        ask::operate(&candidates, args.operate.token_file.as_deref(), PATH, Some(&order)).await?;
-    let value = ask::accepted(&url, &answer)?;
-    if args.operate.json {
-        return Ok(format!("{value:#}\n"));
-    }
-    let change = QuotaChange::deserialize(value).map_err(|error| not_a_node(&url, &error))?;
-    Ok(printable_lines(&change.to_string()))
+    let draw = |_: &str, change: QuotaChange| printable_lines(&change.to_string());
+    act(&args.operate, &candidates, PATH, &order, draw).await
 }
 
 /// The report as a page: a line for the whole, then a table by node.

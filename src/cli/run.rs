@@ -1,5 +1,6 @@
 //! From arguments to exit code: parse, run, print, report errors.
 
+use std::fmt::Display;
 use std::process::ExitCode;
 
 use clap::{CommandFactory as _, Parser as _};
@@ -10,26 +11,18 @@ use super::start::{self, Launch};
 use super::{admin, budget, doctor, init, limits, paint, quota, show, status, upstreams};
 
 /// Runs the program: `start` calls `run_node` once the configuration is checked.
-pub fn run<E>(run_node: impl FnOnce(Launch) -> Result<(), E>) -> ExitCode
-where
-    E: Into<Box<dyn std::error::Error + Send + Sync>>,
-{
-    let cli = match Cli::try_parse() {
-        Ok(cli) => cli,
-        Err(error) => {
-            // Help and version go to standard output and succeed; anything else is wrong usage.
-            let _ = error.print();
-            return ExitCode::from(u8::try_from(error.exit_code()).unwrap_or(2));
-        }
-    };
+pub fn run<E: Display>(run_node: impl FnOnce(Launch) -> Result<(), E>) -> ExitCode {
+    let cli = Cli::parse();
     let said = match &cli.command {
         Command::Start(args) => start::start(args, run_node),
-        other => command(other),
+        Command::Init(args) => init::init(args),
+        Command::Config { command: ConfigCommand::Check(args), config } => show::check(args, config),
+        Command::Config { command: ConfigCommand::Show(args), config } => show::show(args, config),
+        Command::Doctor(args) => doctor::doctor(args),
+        Command::Completions { shell } => Ok(completions(*shell)),
+        asking => ask(asking),
     };
-    let printed = said.and_then(|text| {
-        paint::print(&text).map_err(|source| CliError::System { what: "write to standard output", source })
-    });
-    match printed {
+    match said.and_then(|text| paint::print(&text)) {
         Ok(()) => ExitCode::SUCCESS,
         Err(error) => {
             paint::complain(&error.to_string());
@@ -43,18 +36,6 @@ where
 pub fn fail(why: &str) -> ExitCode {
     paint::complain(why);
     ExitCode::FAILURE
-}
-
-fn command(command: &Command) -> Result<String, CliError> {
-    match command {
-        Command::Init(args) => init::init(args),
-        Command::Start(_) => unreachable!("start is handled by its caller, who has the node"),
-        Command::Config { command: ConfigCommand::Check(args), config } => show::check(args, config),
-        Command::Config { command: ConfigCommand::Show(args), config } => show::show(args, config),
-        Command::Doctor(args) => doctor::doctor(args),
-        Command::Completions { shell } => Ok(completions(*shell)),
-        asking => ask(asking),
-    }
 }
 
 /// Commands that talk to a node: they wait for one thing at a time, so one thread does.
@@ -72,16 +53,16 @@ fn ask(command: &Command) -> Result<String, CliError> {
             Command::Remove(args) => admin::remove(args).await,
             Command::TransferLeader(args) => admin::transfer(args).await,
             Command::Reload(args) => admin::reload(args).await,
-            Command::Quota { command: QuotaCommand::Show(args) } => quota::show(args).await,
-            Command::Quota { command: QuotaCommand::Set(args) } => quota::set(args).await,
-            Command::Budget { command: BudgetCommand::Show(args) } => budget::show(args).await,
-            Command::Budget { command: BudgetCommand::Set(args) } => budget::set(args).await,
-            Command::Budget { command: BudgetCommand::Remove(args) } => budget::remove(args).await,
-            Command::Limits { command: LimitsCommand::Show(args) } => limits::show(args).await,
-            Command::Limits { command: LimitsCommand::Unblock(args) } => limits::unblock(args).await,
+            Command::Quota(QuotaCommand::Show(args)) => quota::show(args).await,
+            Command::Quota(QuotaCommand::Set(args)) => quota::set(args).await,
+            Command::Budget(BudgetCommand::Show(args)) => budget::show(args).await,
+            Command::Budget(BudgetCommand::Set(args)) => budget::set(args).await,
+            Command::Budget(BudgetCommand::Remove(args)) => budget::remove(args).await,
+            Command::Limits(LimitsCommand::Show(args)) => limits::show(args).await,
+            Command::Limits(LimitsCommand::Unblock(args)) => limits::unblock(args).await,
             Command::Healthcheck(args) => status::healthcheck(args).await,
-            Command::Upstream { command: UpstreamCommand::List(args) } => upstreams::list(args).await,
-            Command::Upstream { command: UpstreamCommand::Test(args) } => upstreams::test(args).await,
+            Command::Upstream(UpstreamCommand::List(args)) => upstreams::list(args).await,
+            Command::Upstream(UpstreamCommand::Test(args)) => upstreams::test(args).await,
             other => unreachable!("{other:?} asks no node"),
         }
     })

@@ -99,7 +99,7 @@ fn list_rows(config: &Config, list: &str) -> Vec<Row> {
     let mut rows = Vec::new();
     for (index, element) in elements.iter().enumerate() {
         for key in keys().filter(|key| key.section() == list) {
-            if let Some(value) = element.table.get(key.name()) {
+            if let Some(value) = element.get(key.name()) {
                 let path = format!("{list}[{index}].{}", key.name());
                 let (value, origin) = (hide(key, value), origin.clone());
                 rows.push(Row { path, value, origin, key, has_effect: true });

@@ -4,6 +4,7 @@
 //! and the limit on open files is raised before any thread or socket exists. `main` passes the node as a
 //! function, so this file does not depend on it.
 
+use std::fmt::Display;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr, ToSocketAddrs as _, UdpSocket};
 use std::path::Path;
 
@@ -32,15 +33,12 @@ pub struct Launch {
 }
 
 /// Runs the node until it ends.
-pub(super) fn start<E>(
+pub(super) fn start<E: Display>(
     args: &StartArgs,
     run_node: impl FnOnce(Launch) -> Result<(), E>,
-) -> Result<String, CliError>
-where
-    E: Into<Box<dyn std::error::Error + Send + Sync>>,
-{
+) -> Result<String, CliError> {
     let launch = prepare(args)?;
-    run_node(launch).map_err(|error| CliError::Node(error.into()))?;
+    run_node(launch).map_err(|error| CliError::Node(error.to_string()))?;
     Ok(String::new())
 }
 

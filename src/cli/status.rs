@@ -57,11 +57,9 @@ pub(super) fn page<T: DeserializeOwned>(
 /// Draws until Ctrl-C. If the node stops answering, that is shown and the node is asked again.
 async fn watch(candidates: &[Candidate], json: bool) -> Result<String, CliError> {
     let redraws = std::io::stdout().is_terminal() && !json;
-    let write = |text: &str| {
-        print(text).map_err(|source| CliError::System { what: "write to standard output", source })
-    };
+
     if redraws {
-        write(CLEAR)?;
+        print(CLEAR)?;
     }
     let mut ticks = tokio::time::interval(WATCH_EVERY);
     ticks.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
@@ -77,7 +75,7 @@ async fn watch(candidates: &[Candidate], json: bool) -> Result<String, CliError>
         };
         // In a file or pipe, an empty line separates pages, and JSON is one object a line.
         let gap = if json { "" } else { "\n" };
-        write(&if redraws { format!("{REDRAW}{frame}") } else { frame + gap })?;
+        print(&if redraws { format!("{REDRAW}{frame}") } else { frame + gap })?;
     }
 }
 
@@ -89,7 +87,7 @@ pub(super) async fn members(args: &ClientArgs) -> Result<String, CliError> {
 
 /// Fails with the node's reasons unless it is ready.
 pub(super) async fn healthcheck(args: &HealthcheckArgs) -> Result<String, CliError> {
-    let candidates = ask::for_health(args)?;
+    let candidates = ask::views(args.url.as_deref(), Some(args.id), &args.config)?;
     let (url, answer) = ask::get(&candidates, "/readyz").await?;
     if answer.status.as_u16() == 200 {
         return Ok(String::new());

@@ -9,7 +9,7 @@ use super::paint::{Grid, Paint, Tone, print};
 use super::settings;
 use super::status::page;
 use crate::api::{self, HealthState};
-use crate::clock::Clock;
+use crate::clock;
 use crate::config::Upstream;
 use crate::upstream::{CheckStep, UpstreamOptions, check_upstream, missing_program};
 
@@ -23,7 +23,7 @@ pub(super) async fn list(args: &AdminArgs) -> Result<String, CliError> {
         if all.is_empty() {
             return "no upstream is configured\n".to_string();
         }
-        draw(&all, Clock::new().unix_ms(), Paint::for_stdout())
+        draw(&all, clock::unix_ms(), Paint::for_stdout())
     })
 }
 
@@ -85,8 +85,7 @@ pub(super) async fn test(args: &TestUpstreamArgs) -> Result<String, CliError> {
         results.push(json!({ "upstream": name, "ok": is_ok, "steps": steps }));
     }
     if args.json {
-        print(&format!("{:#}\n", json!(results)))
-            .map_err(|source| CliError::System { what: "write to standard output", source })?;
+        print(&format!("{:#}\n", json!(results)))?;
     }
     match broken.as_slice() {
         [] => Ok(String::new()),

@@ -3,44 +3,30 @@
 use std::net::{IpAddr, SocketAddr};
 
 use ipnet::IpNet;
-use serde::{Deserialize, Deserializer};
+use serde::Deserialize;
 
 /// Address to listen on.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Deserialize)]
+#[serde(rename_all = "lowercase")]
 pub enum Listen {
     /// Loopback and the port that the node's number gives.
     Auto,
     /// Nowhere.
     Off,
     /// Here.
+    #[serde(untagged)]
     At(SocketAddr),
 }
 
-impl<'de> Deserialize<'de> for Listen {
-    fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
-        let text = String::deserialize(deserializer)?;
-        match text.as_str() {
-            "auto" => Ok(Listen::Auto),
-            "off" => Ok(Listen::Off),
-            _ => text.parse().map(Listen::At).map_err(serde::de::Error::custom),
-        }
-    }
-}
-
 /// An address to be reached by.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq, Deserialize)]
+#[serde(rename_all = "lowercase")]
 pub enum Address {
     /// Found out at start.
     Auto,
     /// HOST:PORT.
+    #[serde(untagged)]
     At(String),
-}
-
-impl<'de> Deserialize<'de> for Address {
-    fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
-        let text = String::deserialize(deserializer)?;
-        Ok(if text == "auto" { Address::Auto } else { Address::At(text) })
-    }
 }
 
 /// A URL for people to read: without the credentials that may stand before the host and in the query.

@@ -61,18 +61,11 @@ pub struct Sources {
     pub flags: Vec<(String, String, String)>,
 }
 
-/// One element of a list such as `[[upstream]]`, complete with defaults.
-#[derive(Clone, Debug)]
-pub struct Element {
-    /// Its keys by name.
-    pub table: Table,
-}
-
 /// Every key with its value and where the value is from.
 #[derive(Clone, Debug, Default)]
 pub struct Settings {
     values: BTreeMap<&'static str, (Value, Origin)>,
-    lists: BTreeMap<&'static str, (Vec<Element>, Origin)>,
+    lists: BTreeMap<&'static str, (Vec<Table>, Origin)>,
     without_effect: BTreeMap<&'static str, (Value, Origin)>,
 }
 
@@ -125,7 +118,7 @@ impl Settings {
 
     /// The elements of a list and where they are from.
     #[must_use]
-    pub fn list(&self, path: &str) -> (&[Element], &Origin) {
+    pub fn list(&self, path: &str) -> (&[Table], &Origin) {
         self.lists.get(path).map_or((&[], &Origin::Default), |(elements, origin)| (elements, origin))
     }
 
@@ -171,7 +164,7 @@ impl Settings {
             put(&mut root, path, value.clone());
         }
         for (path, (elements, _)) in &self.lists {
-            let tables = elements.iter().map(|element| Value::Table(element.table.clone()));
+            let tables = elements.iter().cloned().map(Value::Table);
             put(&mut root, path, Value::Array(tables.collect()));
         }
         root
@@ -282,7 +275,7 @@ fn element(
     label: &str,
     mut given: Table,
     faults: &mut Vec<Problem>,
-) -> Element {
+) -> Table {
     let mut table = Table::new();
     for key in sections::known().filter(|key| key.section() == list) {
         let label = format!("{label}.{}", key.name());
@@ -311,7 +304,7 @@ fn element(
         let nearest = sections::nearest(&format!("{list}.{name}"));
         faults.push(Problem::Unknown { origin: origin.clone(), key: format!("{label}.{name}"), nearest });
     }
-    Element { table }
+    table
 }
 
 /// `1=host:port,2=host:port` as the array that a file would hold.

@@ -10,6 +10,7 @@ use tokio::sync::broadcast::error::RecvError;
 
 use super::subscription_guard::renew;
 use super::{Exchange, capabilities};
+use crate::clock;
 use crate::mcp::{Catalog, Era, Event, ListKind, Method, RawObject, encode_notification};
 use crate::session::Shortage;
 
@@ -128,7 +129,7 @@ async fn make_room(exchange: Arc<Exchange>) {
 async fn sweeps(exchange: Arc<Exchange>) {
     loop {
         tokio::time::sleep(SWEEP_INTERVAL).await;
-        exchange.sweep(exchange.clock.monotonic_ms()).await;
+        exchange.sweep(clock::monotonic_ms()).await;
     }
 }
 
@@ -138,7 +139,7 @@ impl Exchange {
         let mut part = 0;
         while let Some(ended) = self.sessions.sweep(part, now_ms) {
             self.recorder.sessions_ended(ended.len());
-            ended.iter().for_each(|session| self.router.session_ended(session.id()));
+            ended.iter().for_each(|session| self.router.routes().session_ended(session.id()));
             part += 1;
             tokio::task::yield_now().await;
         }

@@ -4,6 +4,7 @@ use std::sync::Arc;
 
 use super::answer::refused;
 use super::{EncodedResponse, Exchange, MessageOrigin, Rejected, Reply, bounds};
+use crate::clock;
 use crate::mcp::{
     ClientCapabilities, Era, LEGACY_LATEST, RawJson, RawObject, Request, RpcError, Version, raw,
 };
@@ -20,7 +21,7 @@ const GIVING_WAY_MAX: usize = 4;
 impl Exchange {
     /// Opens a session. A client with an unknown version gets the newest legacy version.
     pub(super) fn initialize(&self, request: &Request, from: &MessageOrigin) -> Result<Reply, Rejected> {
-        let started_us = self.clock.monotonic_us();
+        let started_us = clock::monotonic_us();
         if from.headers.is_none() && self.session(from).is_ok() {
             let text = "this connection already has a session";
             return Err(Rejected::of(&request.id, RpcError::invalid_request(text)));
@@ -31,7 +32,7 @@ impl Exchange {
         let session =
             self.open_session(&params).map_err(|refusal| Rejected::of(&request.id, refused(refusal)))?;
         self.recorder.session_opened();
-        let catalog = self.router.newest(Era::Legacy);
+        let catalog = self.router.routes().catalog(Era::Legacy);
         let mut result = RawObject::new();
         result.set("protocolVersion", raw(version.as_str()));
         result.set("capabilities", catalog.offers.0.to_raw());
@@ -46,7 +47,7 @@ impl Exchange {
 
     /// Opens a session. If there is no room, the client with the most sessions loses an idle one.
     fn open_session(&self, params: &SessionParams) -> Result<Arc<Session>, Refusal> {
-        let now_ms = self.clock.monotonic_ms();
+        let now_ms = clock::monotonic_ms();
         let mut opened = self.sessions.open(params.clone(), now_ms);
         for _ in 0..GIVING_WAY_MAX {
             let shortage = match opened {

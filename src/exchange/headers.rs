@@ -130,7 +130,7 @@ fn base64(text: &str) -> Option<Vec<u8>> {
     (BASE64.encode(&bytes) == text).then_some(bytes)
 }
 
-fn mismatch(why: impl std::fmt::Display) -> RpcError {
+pub(super) fn mismatch(why: impl std::fmt::Display) -> RpcError {
     RpcError::new(code::HEADER_MISMATCH, format!("header mismatch: {why}")).with_status(400)
 }
 

@@ -9,6 +9,7 @@ use super::answer::refused;
 use super::spans::{end_span, log_span};
 use super::{EncodedResponse, Exchange, MessageOrigin, PendingCall, Rejected, Reply, capabilities};
 use crate::admission::Slot;
+use crate::clock;
 use crate::mcp::{
     Caller, Era, LogLevel, Method, Notification, RawJson, RawObject, Request, Responder, Routing, RpcError,
     SessionPort, code,
@@ -30,7 +31,7 @@ impl Exchange {
             };
             return Err(RpcError::invalid_request(text));
         };
-        self.sessions.find(id, &from.principal, self.clock.monotonic_ms()).ok_or_else(no_session)
+        self.sessions.find(id, &from.principal, clock::monotonic_ms()).ok_or_else(no_session)
     }
 
     pub(super) fn serve_legacy(
@@ -43,7 +44,8 @@ impl Exchange {
         if let Some(span) = &request.meta.span {
             span.set("mcp.protocol.version", session.params().version.as_str());
         }
-        let is_offered = || capabilities::offered(&self.router.newest(Era::Legacy), Era::Legacy, method);
+        let is_offered =
+            || capabilities::offered(&self.router.routes().catalog(Era::Legacy), Era::Legacy, method);
         if let Routing::List(kind) = method.routing()
             && is_offered()
         {
@@ -81,7 +83,7 @@ impl Exchange {
         responder: Responder,
         slot: Option<Arc<Slot>>,
     ) -> EncodedResponse {
-        let started_us = self.clock.monotonic_us();
+        let started_us = clock::monotonic_us();
         let _running = self.recorder.call_begun();
         let caller = caller_of(&session);
         // The end comes first, so that nothing is started at an upstream for a session that has ended.
@@ -115,7 +117,7 @@ impl Exchange {
         if *method == Method::Ping {
             return Ok(empty());
         }
-        if !capabilities::offered(&self.router.newest(Era::Legacy), Era::Legacy, method) {
+        if !capabilities::offered(&self.router.routes().catalog(Era::Legacy), Era::Legacy, method) {
             return Err(RpcError::method_not_found(Era::Legacy, method));
         }
         let uri = request.params.text("uri");
@@ -166,7 +168,7 @@ impl Exchange {
     ) -> Result<RawJson, RpcError> {
         tokio::select! {
             biased;
-            served = self.router.serve(request, caller, responder) => {
+            served = self.router.routes().serve(request, caller, responder) => {
                 served.inspect_err(|fault| self.count_refusal(fault))
             }
             (timeout_ms, key) = self.deadline(responder) => {
@@ -204,7 +206,7 @@ impl Exchange {
 
     /// Message for a client whose call was interrupted.
     fn cut(&self, request: &Request, caller: &Caller) -> String {
-        let catalog = self.router.newest(caller.era());
+        let catalog = self.router.routes().catalog(caller.era());
         let may_be_repeated = capabilities::may_be_repeated(&catalog, request);
         let outcome = if may_be_repeated { "it is safe to repeat" } else { "its outcome is unknown" };
         format!("{} has not ended; {outcome}", request.method)
@@ -256,7 +258,9 @@ impl Exchange {
         match notification.method {
             Method::Initialized => {}
             Method::Cancelled => notification.cancelled().iter().for_each(|id| session.cancel(id)),
-            Method::RootsChanged | Method::Progress => self.router.notify(notification, &caller_of(session)),
+            Method::RootsChanged | Method::Progress => {
+                self.router.routes().notify(notification, &caller_of(session))
+            }
             // Notifications that clients must not send are not forwarded.
             _ => {}
         }

@@ -100,7 +100,7 @@ pub(super) fn open(
 ) -> Result<Listening, RpcError> {
     let mut catalog = exchange.router.catalog(Era::Modern);
     let Filter { lists, uris, tasks } = read(request, &catalog.borrow_and_update())?;
-    let own = |id: String| Some((exchange.router.task(&caller, &id)?, id));
+    let own = |id: String| Some((exchange.router.routes().task(&caller, &id)?, id));
     let tasks: HashMap<_, _> = tasks.into_iter().filter_map(own).collect();
     let permit = exchange.listeners.clone().try_acquire_owned();
     let permit = Some(permit.map_err(|_| refused(Refusal::ListenersFull))?);
@@ -223,8 +223,10 @@ impl Listening {
             NamedChange::Event(Event::TaskChanged { task, method, params })
                 if named.tasks.contains_key(&task) =>
             {
-                self.unsent
-                    .push_back((method, self.exchange.router.task_params(&named.caller, &task, &params)));
+                self.unsent.push_back((
+                    method,
+                    self.exchange.router.routes().task_params(&named.caller, &task, &params),
+                ));
             }
             // It may have taken the place of an upstream that had the subscriptions.
             NamedChange::Event(Event::UpstreamStarted) => _ = named.subscribe(&self.exchange),

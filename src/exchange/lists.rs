@@ -5,6 +5,7 @@ use std::sync::Arc;
 use parking_lot::Mutex;
 
 use super::{EncodedResponse, Exchange, Reply};
+use crate::clock;
 use crate::mcp::{
     Catalog, Era, ListKind, Method, RawJson, RawObject, Request, Routing, Version, add_cache_meta,
     add_server_meta, encode_result_parts, raw,
@@ -23,14 +24,14 @@ impl Exchange {
     pub(super) async fn lists_whole(&self, era: Era, method: &Method) {
         let is_asked_once = matches!(method.routing(), Routing::List(_))
             || matches!(method, Method::Initialize | Method::Discover);
-        if is_asked_once && !self.router.has_started(era) {
-            self.router.started(era).await;
+        if is_asked_once && !self.router.routes().has_started(era) {
+            self.router.routes().started(era).await;
         }
     }
 
     /// The requested page of the list `kind`.
     pub(super) fn list(&self, era: Era, kind: ListKind, request: &Request) -> Reply {
-        let started_us = self.clock.monotonic_us();
+        let started_us = clock::monotonic_us();
         let stamp = |result: RawJson| match (era, request.method.ttl_ms()) {
             (Era::Legacy, _) => result,
             (Era::Modern, None) => add_server_meta(&result, &self.server_info),
@@ -38,7 +39,7 @@ impl Exchange {
                 add_server_meta(&add_cache_meta(&result, ttl_ms, "private"), &self.server_info)
             }
         };
-        let page = self.router.page(era, kind, &request.params, stamp);
+        let page = self.router.routes().page(era, kind, &request.params, stamp);
         self.count_answer(&request.method, started_us, page.as_ref().err().map(|fault| fault.code));
         match page {
             Ok(page) => Reply::List(encode_result_parts(&request.id, page)),
@@ -48,7 +49,7 @@ impl Exchange {
 
     /// The result of `server/discover`.
     pub(super) fn discover(&self) -> RawJson {
-        let catalog = self.router.newest(Era::Modern);
+        let catalog = self.router.routes().catalog(Era::Modern);
         let mut newest = self.discovered.0.lock();
         match &*newest {
             Some((of, result)) if Arc::ptr_eq(of, &catalog) => result.clone(),

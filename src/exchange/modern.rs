@@ -15,6 +15,7 @@ use super::{
 };
 use crate::admission::Slot;
 use crate::client_address::address_block;
+use crate::clock;
 use crate::mcp::{
     Caller, ClientCapabilities, Era, Method, Request, Responder, Routing, RpcError, Version,
     encode_modern_result,
@@ -32,7 +33,7 @@ impl Exchange {
         let address = address_block(from.address);
         let caller = caller_of(&request, version, from.principal.clone(), address).map_err(refuse)?;
         let method = &request.method;
-        if !capabilities::offered(&self.router.newest(Era::Modern), Era::Modern, method) {
+        if !capabilities::offered(&self.router.routes().catalog(Era::Modern), Era::Modern, method) {
             return Err(refuse(RpcError::method_not_found(Era::Modern, method)));
         }
         if *method == Method::Discover {
@@ -62,7 +63,7 @@ impl Exchange {
         responder: Responder,
         slot: Option<Arc<Slot>>,
     ) -> EncodedResponse {
-        let started_us = self.clock.monotonic_us();
+        let started_us = clock::monotonic_us();
         let _running = self.recorder.call_begun();
         let served = tokio::select! {
             biased;

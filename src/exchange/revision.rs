@@ -2,6 +2,7 @@
 //!
 //! A wrong revision is an error, never a silent fallback to another era.
 
+use super::headers::mismatch;
 use crate::mcp::{Era, MODERN_LATEST, Message, Meta, Method, RpcError, Version, code};
 
 use super::Rejected;
@@ -72,23 +73,16 @@ fn of_request(claimed: Option<&str>, opens: bool, header: VersionHeader<'_>) -> 
             VersionHeader::Missing | VersionHeader::NoSuchThing => Ok(Revision::Legacy),
         };
     };
-    match header {
-        VersionHeader::Is(header) if header != claimed => {
-            return Err(mismatch(&format!("MCP-Protocol-Version is {header:?}, the body says {claimed:?}")));
-        }
-        VersionHeader::Missing if Version::known(claimed).is_none_or(|v| v.era() == Era::Modern) => {
-            return Err(mismatch("MCP-Protocol-Version is missing"));
-        }
-        _ => {}
+    if header == VersionHeader::Missing && Version::known(claimed).is_none_or(|v| v.era() == Era::Modern) {
+        return Err(mismatch("MCP-Protocol-Version is missing"));
     }
-    let version = parse_revision(claimed)?;
-    Ok(if version.era() == Era::Modern { Revision::Modern(version) } else { Revision::Legacy })
+    of_other(Some(claimed), header)
 }
 
 fn of_other(claimed: Option<&str>, header: VersionHeader<'_>) -> Result<Revision, RpcError> {
     let version = match (claimed, header) {
         (Some(claimed), VersionHeader::Is(header)) if claimed != header => {
-            return Err(mismatch(&format!("MCP-Protocol-Version is {header:?}, the body says {claimed:?}")));
+            return Err(mismatch(format!("MCP-Protocol-Version is {header:?}, the body says {claimed:?}")));
         }
         (Some(version), _) | (None, VersionHeader::Is(version)) => parse_revision(version)?,
         (None, VersionHeader::Missing | VersionHeader::NoSuchThing) => return Ok(Revision::Legacy),
@@ -100,10 +94,6 @@ fn of_other(claimed: Option<&str>, header: VersionHeader<'_>) -> Result<Revision
 pub(super) fn missing(member: &str) -> RpcError {
     let text = format!("params._meta[\"io.modelcontextprotocol/{member}\"] is required by {MODERN_LATEST}");
     RpcError::invalid_params(text).with_status(400)
-}
-
-fn mismatch(why: &str) -> RpcError {
-    RpcError::new(code::HEADER_MISMATCH, format!("header mismatch: {why}")).with_status(400)
 }
 
 /// The revision that `version` names.

@@ -85,7 +85,7 @@ async fn subscribe(exchange: &Exchange, caller: &Caller, uri: &str) -> Option<He
         meta: Meta::default(),
         param_headers: Vec::new(),
     };
-    if let Err(fault) = exchange.router.serve(&request, caller, &responder).await {
+    if let Err(fault) = exchange.router.routes().serve(&request, caller, &responder).await {
         tracing::debug!(uri, fault = ?fault.message, "a listener's subscription is not taken");
     }
     responder.take_held()

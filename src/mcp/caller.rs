@@ -97,15 +97,7 @@ impl ClientCapabilities {
     /// Whether `name` has the member `member`: `elicitation` has `url`, `roots` has `listChanged`, ...
     #[must_use]
     pub fn has_under(&self, name: &str, member: &str) -> bool {
-        let members = self.members.get(name).map(|value| value.to_object());
-        matches!(members, Some(Ok(members)) if members.present(member).is_some())
-    }
-
-    /// Whether `extensions[name]` is declared.
-    #[must_use]
-    pub fn has_extension(&self, name: &str) -> bool {
-        let extensions = self.members.get("extensions").map(|value| value.to_object());
-        matches!(extensions, Some(Ok(extensions)) if extensions.present(name).is_some())
+        self.members.object(name).is_some_and(|members| members.present(member).is_some())
     }
 
     /// The capability that `method` needs and the client lacks, as an object like its capabilities; `mode` is

@@ -12,7 +12,7 @@ use futures_util::task::AtomicWaker;
 use parking_lot::Mutex;
 use tokio::sync::oneshot;
 
-use crate::clock::Clock;
+use crate::clock;
 
 /// Time for a connection without any request to send one, once the node drains.
 const FIRST_TIME: Duration = Duration::from_secs(1);
@@ -166,7 +166,7 @@ impl Serving {
 impl Drop for Serving {
     fn drop(&mut self) {
         // The time first: a reader that sees no running request must not see the time of the request before.
-        self.0.quiet_ms.store(Clock::new().monotonic_ms(), Ordering::Relaxed);
+        self.0.quiet_ms.store(clock::monotonic_ms(), Ordering::Relaxed);
         self.0.open.fetch_sub(1, Ordering::Release);
     }
 }

@@ -25,7 +25,7 @@ use super::activity::{Activity, CloseOrder};
 use super::admitted::Admitted;
 use super::open_connections::{Listed, OpenConnections};
 use crate::admission::{AcceptRate, ClientRates, Gate, Slot, TurnedAway};
-use crate::clock::Clock;
+use crate::clock;
 use crate::config::ServiceConfig;
 use crate::monitor::{OpenConnection, Recorder};
 use crate::refusal::Refusal;
@@ -167,7 +167,6 @@ pub struct Clients {
     make_room_ms: u64,
     /// New clients that wait until another connection has closed.
     waiting: Arc<Semaphore>,
-    clock: Clock,
 }
 
 impl Clients {
@@ -185,7 +184,6 @@ impl Clients {
             idle_timeout_ms: connections.idle_timeout_s * 1000,
             make_room_ms: connections.make_room_idle_ms,
             waiting: Arc::new(Semaphore::new(WAITING_MAX)),
-            clock: Clock::new(),
             options,
         })
     }
@@ -209,7 +207,7 @@ impl Clients {
         loop {
             // If this turn ends while the connections are checked, the next round follows at once.
             let turn = self.options.gate.turn();
-            let now_ms = self.clock.monotonic_ms();
+            let now_ms = clock::monotonic_ms();
             let next_ms = self.open.close_ended(now_ms, self.idle_timeout_ms).unwrap_or(u64::MAX);
             let pause = Duration::from_millis(next_ms.saturating_sub(now_ms).min(look_ms));
             let _ = tokio::time::timeout(pause, turn.ended()).await;
@@ -273,7 +271,7 @@ impl Clients {
 
     fn begin<P: Protocol>(&self, protocol: &Arc<P>, stream: Stream, peer: SocketAddr, slot: Slot) {
         let counted = self.options.recorder.connection_opened(P::NAME);
-        let activity = Arc::new(Activity::at(self.clock.monotonic_ms()));
+        let activity = Arc::new(Activity::at(clock::monotonic_ms()));
         let (slot, arrival) = (Arc::new(slot), self.options.ending.state.arrival());
         let connection = Admitted { slot, activity, arrival };
         let entry = self.open.enter(&connection);
@@ -320,7 +318,7 @@ impl Clients {
             return None;
         }
         let turn = self.waiting.clone().try_acquire_owned().ok()?;
-        let is_gone = self.open.dismiss_one(self.clock.monotonic_ms(), self.make_room_ms)?;
+        let is_gone = self.open.dismiss_one(clock::monotonic_ms(), self.make_room_ms)?;
         Some(Room { is_gone, _turn: turn })
     }
 

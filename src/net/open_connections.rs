@@ -115,10 +115,10 @@ impl OpenConnections {
 mod tests {
     use super::*;
     use crate::admission::Gate;
-    use crate::clock::Clock;
+    use crate::clock;
 
     fn connected(at_ms: u64) -> Admitted {
-        let slot = Gate::alone(1, Clock::new()).admit().unwrap();
+        let slot = Gate::alone(1).admit().unwrap();
         Admitted {
             slot: Arc::new(slot),
             activity: Arc::new(Activity::at(at_ms)),
@@ -129,7 +129,7 @@ mod tests {
     #[test]
     fn the_longest_idle_connection_is_closed_first_and_one_in_use_never() {
         let connections = Arc::new(OpenConnections::default());
-        let now_ms = Clock::new().monotonic_ms();
+        let now_ms = clock::monotonic_ms();
         let at = |age_ms: u64| {
             let connection = connected(now_ms - age_ms);
             (connections.enter(&connection), connection.activity)
@@ -153,7 +153,7 @@ mod tests {
     #[test]
     fn a_connection_that_was_used_or_closed_since_the_search_is_skipped() {
         let connections = Arc::new(OpenConnections::default());
-        let now_ms = Clock::new().monotonic_ms();
+        let now_ms = clock::monotonic_ms();
         let mut all: Vec<_> = [700, 600, 500, 400]
             .map(|age_ms| {
                 let connection = connected(now_ms - age_ms);

@@ -20,7 +20,7 @@ use tokio_util::either::Either;
 use super::admitted::Admitted;
 use super::listener::Stream;
 use crate::admission::Turn;
-use crate::clock::Clock;
+use crate::clock;
 use crate::timer::Deadline;
 
 /// Time limit of each wait.
@@ -50,7 +50,6 @@ pub struct Socket<S> {
     timeouts: Arc<Timeouts>,
     connection: Admitted,
     turn: Arc<Turn>,
-    clock: Clock,
     /// Requests begun when the last byte arrived.
     begun: usize,
     wait: Wait,
@@ -65,13 +64,12 @@ impl<S> Socket<S> {
     /// Watches `inner`, the socket of this connection.
     pub fn new(inner: S, timeouts: Arc<Timeouts>, connection: Admitted) -> Socket<S> {
         let timer = Some(Deadline::after(timeouts.first));
-        let (clock, turn) = (Clock::new(), connection.slot.turn());
+        let turn = connection.slot.turn();
         Socket {
             inner,
             timeouts,
             connection,
             turn,
-            clock,
             begun: 0,
             wait: Wait::First,
             arrived: 0,
@@ -106,7 +104,7 @@ impl<S> Socket<S> {
 
     /// Whether the socket may still be touched.
     fn check(&mut self) -> io::Result<()> {
-        if self.turn.is_over(self.clock.monotonic_ms()) {
+        if self.turn.is_over(clock::monotonic_ms()) {
             let ended =
                 || io::Error::new(io::ErrorKind::ConnectionAborted, "the share of this node has ended");
             self.turn = self.connection.slot.stay().ok_or_else(ended)?;
@@ -286,7 +284,7 @@ mod tests {
 
     fn socket() -> (Socket<DuplexStream>, DuplexStream, Arc<Activity>) {
         let (ours, theirs) = duplex(4);
-        let socket = watch(ours, &Gate::alone(1, Clock::new()));
+        let socket = watch(ours, &Gate::alone(1));
         let activity = socket.connection.activity.clone();
         (socket, theirs, activity)
     }
@@ -357,7 +355,7 @@ mod tests {
     #[tokio::test]
     async fn not_a_byte_is_served_once_the_turn_is_over() {
         let (ours, mut theirs) = duplex(4);
-        let gate = Gate::alone(1, Clock::new());
+        let gate = Gate::alone(1);
         let mut socket = watch(ours, &gate);
         gate.lose_all();
         theirs.write_all(b"x").await.unwrap();

@@ -12,7 +12,7 @@ use erlmcp_raft::{PeerChannel, PeerReply, PeerRoutes, ReplicaHandle};
 use futures_util::FutureExt;
 use parking_lot::Mutex;
 
-use crate::clock::Clock;
+use crate::clock;
 use crate::upstream::Upstreams;
 
 const PATH: &str = "/peer/v1/upstreams";
@@ -54,7 +54,7 @@ impl Alike {
 
     /// A line for each node whose upstreams have differed for a while.
     pub(super) fn differences(&self) -> Vec<String> {
-        let now_ms = Clock::new().monotonic_ms();
+        let now_ms = clock::monotonic_ms();
         let others = self.0.others.lock();
         let lasting = others.iter().filter(|(_, (since_ms, _))| now_ms >= since_ms + REPORT_AFTER_MS);
         lasting.map(|(node, (_, how))| format!("node {node} has other upstreams: {how}")).collect()
@@ -63,7 +63,7 @@ impl Alike {
     /// Compares `upstreams` with those of the other members until the node stops.
     pub(super) async fn watch(self, upstreams: Arc<Upstreams>, replica: ReplicaHandle) {
         *self.0.own.lock() = Some(upstreams);
-        let (clock, client) = (Clock::new(), replica.peer_client());
+        let client = replica.peer_client();
         loop {
             tokio::time::sleep(COMPARE_EVERY).await;
             let me = replica.status().node;
@@ -78,7 +78,7 @@ impl Alike {
                 let how = theirs.and_then(|theirs| difference(&self.fingerprints(), &theirs));
                 let mut others = self.0.others.lock();
                 match how {
-                    Some(how) => others.entry(node).or_insert((clock.monotonic_ms(), String::new())).1 = how,
+                    Some(how) => others.entry(node).or_insert((clock::monotonic_ms(), String::new())).1 = how,
                     None => drop(others.remove(&node)),
                 }
             }

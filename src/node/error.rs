@@ -1,7 +1,6 @@
 //! Why a node does not run, or not any longer.
 
 use std::net::SocketAddr;
-use std::path::PathBuf;
 
 use erlmcp_raft::{Fatal, RaftError};
 
@@ -21,14 +20,6 @@ pub enum NodeError {
         address: SocketAddr,
         /// The system's answer.
         source: std::io::Error,
-    },
-    /// `init` was never run here.
-    #[error("{} contains no node yet. Create it with: erlmcp-node init --id {node_id}", dir.display())]
-    NotInitialised {
-        /// The data directory.
-        dir: PathBuf,
-        /// The node.
-        node_id: u64,
     },
     /// Threads or signals cannot be had.
     #[error("cannot {what}: {source}")]
@@ -100,7 +91,7 @@ mod tests {
         for fatal in causes {
             let line = fatal.to_string().replace(&node.to_string(), ANY);
             let name = name(&fatal);
-            let code = CliError::Node(Box::new(NodeError::Fatal(fatal))).exit_code();
+            let code = CliError::Node(NodeError::Fatal(fatal).to_string()).exit_code();
             let row = format!("| `{name}` | {code} | `` {line} `` |");
             assert!(table.contains(&row), "docs/operations.md lacks: {row}");
         }

@@ -8,7 +8,7 @@ use futures_util::FutureExt;
 use futures_util::future::join_all;
 
 use crate::admin::StatusSource;
-use crate::clock::Clock;
+use crate::clock;
 use crate::monitor::{ClusterFigures, FiguresMessage};
 
 const PATH: &str = "/peer/v1/figures";
@@ -17,10 +17,10 @@ const BYTES_MAX: usize = 64 * 1024;
 
 /// `routes` with the one on which figures of other nodes arrive.
 pub(super) fn routes(routes: PeerRoutes, cluster: &ClusterFigures) -> PeerRoutes {
-    let (cluster, clock) = (cluster.clone(), Clock::new());
+    let cluster = cluster.clone();
     routes.post(PATH, BYTES_MAX, move |request| {
         if let Ok(message) = serde_json::from_slice(&request.body) {
-            cluster.note(request.from.id, clock.monotonic_ms(), message);
+            cluster.note(request.from.id, clock::monotonic_ms(), message);
         }
         async { PeerReply::json(&()) }.boxed()
     })

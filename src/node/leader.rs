@@ -7,7 +7,7 @@ use std::time::Duration;
 use erlmcp_ledger::NodeId;
 use erlmcp_raft::{ReplicaHandle, View};
 
-use crate::clock::Clock;
+use crate::clock;
 
 /// Interval at which the contact is checked.
 const CHECK_EVERY: Duration = Duration::from_millis(250);
@@ -17,8 +17,7 @@ const START_MS: u64 = 3_000;
 /// Logs the loss and the return of the leader until the node stops. `election_max_ms`: the longest time that
 /// a node waits before it starts an election; with two of them an election is usually over.
 pub(super) async fn watch(replica: ReplicaHandle, election_max_ms: u64) {
-    let clock = Clock::new();
-    let began_ms = clock.monotonic_ms();
+    let began_ms = clock::monotonic_ms();
     let mut ticks = tokio::time::interval(CHECK_EVERY);
     let mut is_lost = false;
     loop {
@@ -26,7 +25,7 @@ pub(super) async fn watch(replica: ReplicaHandle, election_max_ms: u64) {
         let leaderless_ms = replica.leaderless_ms();
         let is_silent = match leaderless_ms {
             Some(ms) => ms > 2 * election_max_ms,
-            None => clock.monotonic_ms() > began_ms + START_MS,
+            None => clock::monotonic_ms() > began_ms + START_MS,
         };
         let view = replica.view().borrow().clone();
         // A node that has not joined logs its attempts.

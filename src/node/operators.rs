@@ -9,7 +9,6 @@ use tokio_util::sync::CancellationToken;
 
 use crate::admin::{self, AdminRoutes};
 use crate::admission::Gate;
-use crate::clock::Clock;
 use crate::config::ServiceConfig;
 use crate::net::{self, Ending, Listener, ListenerOptions};
 use crate::transport::HttpProtocol;
@@ -34,7 +33,7 @@ pub(super) async fn serve(
         let ending = Ending::at_once(close.clone());
         let http = HttpProtocol::new((None, routes), &config, &ending, None);
         let options = ListenerOptions {
-            gate: Gate::alone(CONNECTIONS_MAX, Clock::new()),
+            gate: Gate::alone(CONNECTIONS_MAX),
             recorder: Arc::default(),
             rates: None,
             refused_max: CONNECTIONS_MAX as usize,

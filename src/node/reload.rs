@@ -10,13 +10,11 @@ use crate::cli::Launch;
 use crate::config::{self, Config, LISTS, Settings};
 use crate::mcp::Provider;
 use crate::router::Router;
-use crate::upstream::Upstreams;
 
 /// Everything that a new configuration can change.
 pub(super) struct Reloader {
     pub(super) launch: Launch,
     pub(super) source: Arc<StatusSource>,
-    pub(super) upstreams: Arc<Upstreams>,
     pub(super) router: Arc<Router>,
 }
 
@@ -31,10 +29,10 @@ impl Reloader {
         let files = options::files(&next, self.launch.open_files);
         let options = upstreams::options(&next, &files, &self.source.gate);
         let changes = if is_dry_run {
-            self.upstreams.difference(&options)
+            self.source.upstreams.difference(&options)
         } else {
-            let changes = self.upstreams.replace(options).map_err(|error| error.to_string())?;
-            self.router.replace(providers(&next, &self.source, &self.upstreams));
+            let changes = self.source.upstreams.replace(options).map_err(|error| error.to_string())?;
+            self.router.replace(providers(&next, &self.source));
             changes
         };
         Ok(Reloaded { needs_restart: differing(&now.settings, &next.settings), ..changes })
@@ -50,12 +48,8 @@ impl Reloader {
 }
 
 /// The node's own tools, then the upstreams.
-pub(super) fn providers(
-    config: &Config,
-    source: &Arc<StatusSource>,
-    upstreams: &Upstreams,
-) -> Vec<Arc<dyn Provider>> {
-    let behind = upstreams.providers();
+pub(super) fn providers(config: &Config, source: &Arc<StatusSource>) -> Vec<Arc<dyn Provider>> {
+    let behind = source.upstreams.providers();
     let has_tools = behind.is_empty() || config.sections.admin.tools;
     let own = NodeTools::new(source.clone(), !behind.is_empty(), has_tools);
     let mut providers: Vec<Arc<dyn Provider>> = vec![Arc::new(own)];
@@ -69,11 +63,6 @@ fn differing(now: &Settings, next: &Settings) -> Vec<String> {
     let keys = config::keys().filter(|key| !config::is_listed(key) && key.path != "admin.tools");
     let keys = keys.map(|key| key.path).filter(|path| value(now, path) != value(next, path));
     let lists = LISTS.iter().copied().filter(|list| *list != "upstream");
-    let lists = lists.filter(|list| {
-        let tables = |settings: &Settings| {
-            settings.list(list).0.iter().map(|one| one.table.clone()).collect::<Vec<_>>()
-        };
-        tables(now) != tables(next)
-    });
+    let lists = lists.filter(|list| now.list(list).0 != next.list(list).0);
     keys.chain(lists).map(ToOwned::to_owned).collect()
 }

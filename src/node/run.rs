@@ -21,10 +21,10 @@ use super::reload::{self, Reloader};
 use super::stop::{self, Hints, Signals};
 use super::waiting::WaitingCalls;
 use super::{figures, leader, operators, options, upstreams};
-use crate::admin::{Admin, AdminOptions, AdminToken, Readiness, StatusSource};
+use crate::admin::{Admin, AdminToken, Readiness, StatusSource};
 use crate::admission::{Gate, SharedBudget};
 use crate::cli::Launch;
-use crate::clock::Clock;
+use crate::clock;
 use crate::config::ServiceConfig;
 use crate::exchange::{Exchange, ExchangeOptions, LISTENERS_MAX};
 use crate::monitor::{ClusterFigures, Recorder};
@@ -78,7 +78,7 @@ async fn run_node(launch: Launch, bound: Bound, control: &Handle) -> Result<(), 
     let token = AdminToken::open(&config.admin_token_file)?;
     let task_key = TaskKey::derive(&secret.derive("task ids"));
     let alike = Alike::default();
-    let cluster = ClusterFigures::new(config.sections.monitor.sync_interval_ms, Clock::new().monotonic_ms());
+    let cluster = ClusterFigures::new(config.sections.monitor.sync_interval_ms, clock::monotonic_ms());
     let waiting = WaitingCalls::new(&secret, config.node_id);
     let routes = waiting.routes(figures::routes(alike.routes(), &cluster), &config.sections.http);
     let options = options::replica(&launch, identity, secret, bound.peer, routes);
@@ -100,7 +100,6 @@ async fn run_node(launch: Launch, bound: Bound, control: &Handle) -> Result<(), 
     let parts = Parts {
         service,
         source,
-        upstreams: upstreams.clone(),
         token,
         task_key,
         traces: telemetry.traces.clone(),
@@ -146,7 +145,7 @@ fn keep_share(launch: &Launch, replica: &Replica, ceiling: u32, control: &Handle
     let (config, share) = (&launch.config, ShareKeeper::default());
     let identity = options::quota_identity(launch, &replica.identity());
     let file = KeptFile::new(&config.node_dir, identity.incarnation);
-    let gate = Gate::new(Settings { identity, kept: file.read(), ceiling }, Clock::new(), Arc::default());
+    let gate = Gate::new(Settings { identity, kept: file.read(), ceiling }, Arc::default());
     let configured = options::limits(config);
     let keeping = ShareOptions { gate: gate.clone(), replica: replica.handle(), identity, file, configured };
     control.spawn(share.run(keeping));
@@ -157,7 +156,6 @@ fn keep_share(launch: &Launch, replica: &Replica, ceiling: u32, control: &Handle
 struct Parts {
     service: Arc<ServiceConfig>,
     source: Arc<StatusSource>,
-    upstreams: Arc<Upstreams>,
     token: AdminToken,
     task_key: TaskKey,
     traces: Traces,
@@ -174,17 +172,13 @@ fn serve(
     parts: Parts,
 ) -> Arc<Reloader> {
     let config = &launch.config;
-    let providers = reload::providers(config, &parts.source, &parts.upstreams);
+    let providers = reload::providers(config, &parts.source);
     let (recorder, gate) = (parts.source.recorder.clone(), parts.source.gate.clone());
     let start_wait = Duration::from_millis(config.sections.gateway.start_wait_ms);
     let router =
         Router::start(providers, 1, start_wait, parts.task_key, recorder.figures().clone(), &ending.drain);
-    let reloader = Arc::new(Reloader {
-        launch: launch.clone(),
-        source: parts.source.clone(),
-        upstreams: parts.upstreams,
-        router: router.clone(),
-    });
+    let reloader =
+        Arc::new(Reloader { launch: launch.clone(), source: parts.source.clone(), router: router.clone() });
     let reloading = reloader.clone();
     let exchange = Exchange::start(ExchangeOptions {
         router,
@@ -193,7 +187,6 @@ fn serve(
         node_id: config.node_id,
         config: parts.service.clone(),
         listeners_max: LISTENERS_MAX,
-        clock: parts.source.clock,
         drain: ending.state.clone(),
         stop: ending.drain.clone(),
         budget: SharedBudget::of_cluster(&gate),
@@ -203,7 +196,7 @@ fn serve(
     parts.waiting.serve(exchange.clone());
     let rates = exchange.rates();
     let edge = HttpService::new(exchange, parts.service.clone(), config.http_listen);
-    let admin = Admin::routes(AdminOptions {
+    let admin = Admin::routes(Admin {
         source: parts.source,
         token: parts.token,
         host_check: edge.host_check().clone().also_at(config.admin_listen),
@@ -241,9 +234,7 @@ async fn at_hangups(mut hints: Hints, reloader: Arc<Reloader>) {
 /// The identity of the data directory and the secret of the cluster.
 fn load_identity(launch: &Launch) -> Result<(Identity, ClusterSecret), NodeError> {
     let config = &launch.config;
-    if !Identity::exists(&config.node_dir) {
-        return Err(NodeError::NotInitialised { dir: config.node_dir.clone(), node_id: config.node_id });
-    }
+
     let identity = Identity::open(&config.node_dir)?;
     if identity.node_id != config.node_id {
         return Err(erlmcp_raft::RaftError::OtherIdentity {
@@ -263,27 +254,22 @@ fn status_source(
     readiness: Readiness,
     (upstreams, alike, cluster): (Arc<Upstreams>, Alike, ClusterFigures),
 ) -> Arc<StatusSource> {
-    let (config, clock) = (&launch.config, Clock::new());
+    let config = &launch.config;
     Arc::new(StatusSource {
         replica: replica.handle(),
         recorder: Arc::new(Recorder::new(gate.figures().clone())),
         cluster,
-        history: Mutex::new(History::new(clock.monotonic_ms())),
+        history: Mutex::new(History::new(clock::monotonic_ms())),
         first_term: OnceLock::new(),
         readiness,
-        clock,
         cluster_name: config.sections.cluster.name.clone(),
         http_address: options::advertised_http(config),
         peer_address: config.peer_advertise.clone(),
         gate,
-        started_unix_ms: clock.unix_ms(),
-        started_ms: clock.monotonic_ms(),
+        started_unix_ms: clock::unix_ms(),
+        started_ms: clock::monotonic_ms(),
         upstreams_wait_ms: config.sections.gateway.start_wait_ms,
-        untried_upstreams: {
-            let upstreams = upstreams.clone();
-            Box::new(move || upstreams.untried())
-        },
-        upstreams: Box::new(move || upstreams.health()),
+        upstreams,
         differences: Box::new(move || alike.differences()),
     })
 }

@@ -6,7 +6,6 @@ use std::path::Path;
 
 use super::error::NodeError;
 use crate::admission::{Gate, SharedBudget};
-use crate::clock::Clock;
 use crate::config::{Config, FilesPlan};
 use crate::mcp::RequestStates;
 use crate::upstream::{UpstreamDeps, UpstreamOptions, Upstreams};
@@ -22,7 +21,7 @@ pub(super) fn start(
     states: RequestStates,
 ) -> Result<Upstreams, NodeError> {
     let launcher = Some(vec![own_program()?]);
-    let around = UpstreamDeps { launcher, now_unix_ms: || Clock::new().unix_ms(), states };
+    let around = UpstreamDeps { launcher, states };
     Ok(Upstreams::start(options(config, files, gate), &around)?)
 }
 

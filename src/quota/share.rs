@@ -4,19 +4,18 @@
 //! Runs beside consensus on the control threads, so that a storm of clients delays no renewal.
 
 use std::future::Future;
-use std::sync::Arc;
 use std::time::Duration;
 
 use erlmcp_ledger::{Command, Grant, Ledger, Limits, Reason, Receipt};
 use erlmcp_quota::{ANSWER_MS_MAX, Action, Event, Identity, Outlook, Request};
-use erlmcp_raft::{ReplicaHandle, View};
-use tokio::sync::{mpsc, watch};
+use erlmcp_raft::ReplicaHandle;
+use tokio::sync::mpsc;
 use tokio_util::sync::CancellationToken;
 
 use super::kept_file::KeptFile;
 use super::notices::{Difference, Notices};
 use crate::admission::Gate;
-use crate::clock::Clock;
+use crate::clock;
 
 /// Pause before a file that could not be written is written again.
 const SAVE_PAUSE: Duration = Duration::from_secs(1);
@@ -51,10 +50,14 @@ pub struct ShareKeeper {
 impl ShareKeeper {
     /// The task of this handle; it runs until the share is given back.
     pub fn run(&self, options: ShareOptions) -> impl Future<Output = ()> + Send + 'static {
+        // Done before clients are served: until the gate has seen the ledger, it refuses every message.
+        let (ledger, identity) = (options.replica.view().borrow().ledger.clone(), &options.identity);
+        let known = is_listed(&ledger, identity).then(|| Event::View(Outlook::of(&ledger, identity)));
+        let first = known.map(|known| options.gate.handle(known)).unwrap_or_default();
         let keeper = self.clone();
         async move {
             let _given_back = keeper.given_back.clone().drop_guard();
-            keep(options, keeper).await;
+            keep(options, keeper, first).await;
         }
     }
 
@@ -71,16 +74,16 @@ impl ShareKeeper {
     }
 }
 
-async fn keep(options: ShareOptions, keeper: ShareKeeper) {
+async fn keep(options: ShareOptions, keeper: ShareKeeper, first: Vec<Action>) {
     let mut view = options.replica.view();
     let (tell, mut told) = mpsc::channel(EVENTS_MAX);
-    let is_listed = wait_listed(&mut view, &options.identity);
-    if keeper.stop.clone().run_until_cancelled_owned(is_listed).await.is_none() {
+    carry_out(&options, &tell, first);
+    let listed = view.wait_for(|view| is_listed(&view.ledger, &options.identity));
+    if keeper.stop.run_until_cancelled(listed).await.is_none() {
         return;
     }
     let mut is_stopping = false;
     let mut notices = Notices::default();
-    let clock = Clock::new();
     Difference { configured: &options.configured, known: view.borrow().ledger.limits() }.say();
     loop {
         let outlook = Outlook::of(&view.borrow_and_update().ledger, &options.identity);
@@ -88,7 +91,7 @@ async fn keep(options: ShareOptions, keeper: ShareKeeper) {
         if !carry_out(&options, &tell, options.gate.handle(Event::View(outlook))) {
             return;
         }
-        for notice in notices.look(options.gate.in_numbers(), clock.monotonic_ms()) {
+        for notice in notices.look(options.gate.in_numbers(), clock::monotonic_ms()) {
             notice.say();
         }
         let actions = tokio::select! {
@@ -106,12 +109,9 @@ async fn keep(options: ShareOptions, keeper: ShareKeeper) {
     }
 }
 
-/// Waits until the ledger lists this life of the node: before, an opening could only be refused.
-async fn wait_listed(view: &mut watch::Receiver<Arc<View>>, identity: &Identity) {
-    let is_listed = |ledger: &Ledger| {
-        ledger.members().get(&identity.node).is_some_and(|it| it.incarnation == identity.incarnation)
-    };
-    let _ = view.wait_for(|view| is_listed(&view.ledger)).await;
+/// Whether the ledger lists this incarnation of the node. Until then it cannot open a share.
+fn is_listed(ledger: &Ledger, identity: &Identity) -> bool {
+    ledger.members().get(&identity.node).is_some_and(|it| it.incarnation == identity.incarnation)
 }
 
 /// Carries out the agent's decisions. Returns false once the share is returned.

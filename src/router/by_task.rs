@@ -83,7 +83,7 @@ impl Tasks {
         }
         if era == Era::Modern
             && is_known(era, method)
-            && !asked.caller.capabilities.has_extension(TASKS_EXTENSION)
+            && !asked.caller.capabilities.has_under("extensions", TASKS_EXTENSION)
         {
             return Err(RpcError::capability_missing(&json!({ "extensions": { TASKS_EXTENSION: {} } })));
         }

@@ -17,7 +17,7 @@ use super::merge::{Merged, Route};
 use super::names::prefixed;
 use super::router::Shared;
 use super::shown::{ProviderNames, shown_uri, with_links};
-use crate::clock::Clock;
+use crate::clock;
 use crate::mcp::{
     CallResult, Caller, Catalog, Era, Event, ListKind, Method, Notification, Provider, RawJson, RawObject,
     Request, Responder, Routing, RpcError, Served, TaskName, add_cache_meta, code, is_tool_error, raw,
@@ -29,7 +29,7 @@ const READS_AT_ONCE: usize = 32;
 const TOLD_WITHIN: Duration = Duration::from_secs(1);
 
 /// One set of providers: the way from a request to each of them, and their lists as one.
-pub(super) struct Routes {
+pub struct Routes {
     providers: Arc<[Arc<dyn Provider>]>,
     tasks: Tasks,
     legacy: Followed,
@@ -77,8 +77,9 @@ impl Routes {
         self.stop.cancel();
     }
 
-    /// The merged catalog of `era`, names as clients see them.
-    pub(super) fn catalog(&self, era: Era) -> Arc<Catalog> {
+    /// The merged catalog of `era` now, names as clients see them.
+    #[must_use]
+    pub fn catalog(&self, era: Era) -> Arc<Catalog> {
         self.merged(era).catalog.clone()
     }
 
@@ -89,42 +90,58 @@ impl Routes {
         }
     }
 
-    pub(super) fn has_started(&self, era: Era) -> bool {
+    /// Whether the lists of `era` are whole: the first starts of all providers are over, or took too long.
+    #[must_use]
+    pub fn has_started(&self, era: Era) -> bool {
         self.followed(era).has_started.initialized()
     }
 
-    pub(super) async fn started(&self, era: Era) {
+    /// Waits until [`Routes::has_started`].
+    pub async fn started(&self, era: Era) {
         self.followed(era).has_started.wait().await;
     }
 
-    pub(super) fn notify(&self, notification: &Notification, caller: &Caller) {
+    /// Forwards a client's notification to every provider.
+    pub fn notify(&self, notification: &Notification, caller: &Caller) {
         for provider in &*self.providers {
             provider.notify(notification, caller);
         }
     }
 
-    pub(super) fn session_ended(&self, session_key: &str) {
+    /// Notifies every provider that a legacy session has ended.
+    pub fn session_ended(&self, session_key: &str) {
         for provider in &*self.providers {
             provider.session_ended(session_key);
         }
         self.tasks.session_ended(session_key);
     }
 
-    pub(super) fn task(&self, caller: &Caller, id: &str) -> Option<TaskName> {
+    /// The task for which a modern listener gives the id `id`; `None` if it belongs to another client or does
+    /// not exist.
+    #[must_use]
+    pub fn task(&self, caller: &Caller, id: &str) -> Option<TaskName> {
         let merged = self.merged(Era::Modern);
         let natives_offer = (0..self.tasks.natives).any(|place| merged.offers_tasks(place));
         self.tasks.name(caller, id, natives_offer)
     }
 
-    pub(super) fn task_params(&self, caller: &Caller, task: &TaskName, params: &RawJson) -> RawObject {
+    /// The params of a notification about `task` as this caller may see them.
+    #[must_use]
+    pub fn task_params(&self, caller: &Caller, task: &TaskName, params: &RawJson) -> RawObject {
         self.tasks.params_for(caller, task, params)
     }
 
-    pub(super) fn header_params(&self, era: Era, tool: &str) -> Vec<HeaderParam> {
+    /// The parameters of `tool` that modern clients repeat in headers.
+    #[must_use]
+    pub fn header_params(&self, era: Era, tool: &str) -> Vec<HeaderParam> {
         self.merged(era).header_params(tool)
     }
 
-    pub(super) fn page(
+    /// The requested page of the list `kind`, completed by `stamp` if the list is new.
+    ///
+    /// # Errors
+    /// -32602 for a cursor that is not one of ours.
+    pub fn page(
         &self,
         era: Era,
         kind: ListKind,
@@ -136,7 +153,12 @@ impl Routes {
         self.merged(era).page(kind, cursor.as_deref(), stamp)
     }
 
-    pub(super) fn serve<'a>(
+    /// Lets the provider serve that the request names; lists are not served but are [`Routes::page`]s.
+    ///
+    /// # Errors
+    /// The provider's own fault; -32602 for an unknown tool, prompt or task; the era's "resource not found";
+    /// -32601 for an unknown method.
+    pub fn serve<'a>(
         self: Arc<Self>,
         request: &'a Request,
         caller: &'a Caller,
@@ -206,11 +228,11 @@ impl Routes {
 
     /// Counts the time and the failures of a tool.
     async fn timed(&self, tool: &Route, result: impl Future<Output = CallResult>) -> CallResult {
-        let (clock, name) = (Clock::new(), &*tool.shown);
-        let started_us = clock.monotonic_us();
+        let name = &*tool.shown;
+        let started_us = clock::monotonic_us();
         let result = result.await;
         let durations = tool.durations.get_or_init(|| self.figures.histogram(Figure::ToolDuration, name));
-        durations.record(clock.monotonic_us().saturating_sub(started_us));
+        durations.record(clock::monotonic_us().saturating_sub(started_us));
         let is_error = result.as_ref().is_ok_and(is_tool_error);
         if is_error {
             self.figures.add_to(Figure::RequestsFailed, TOOL_ERROR, 1);
@@ -490,7 +512,7 @@ mod tests {
         let text = format!(r#"{{"jsonrpc":"2.0","id":1,"method":"{method}","params":{params}}}"#);
         let Ok(Message::Request(request)) = parse(text.to_owned()) else { panic!("no request: {text}") };
         let (responder, _frames) = Responder::new(None, CancellationToken::new());
-        let answer = router.serve(&request, &caller(), &responder).await;
+        let answer = router.routes().serve(&request, &caller(), &responder).await;
         answer.map(|result| result.get().to_owned()).map_err(|fault| fault.code)
     }
 
@@ -514,7 +536,7 @@ mod tests {
         assert_eq!(ask(&router, "tools/call", "{}").await, Err(-32602));
         assert_eq!(ask(&router, "nonsense", "{}").await, Err(-32601));
         let cursor = RawObject::parse(r#"{"cursor":7}"#).unwrap();
-        let refused = router.page(Era::Legacy, ListKind::Tools, &cursor, |result| result);
+        let refused = router.routes().page(Era::Legacy, ListKind::Tools, &cursor, |result| result);
         assert_eq!(refused.unwrap_err().code, -32602);
     }
 

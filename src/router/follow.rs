@@ -23,11 +23,9 @@ pub(super) struct Followed {
 
 /// The catalogs of one era, newest of each provider.
 struct Catalogs {
-    names: Vec<Arc<str>>,
     inputs: Vec<Option<watch::Receiver<Arc<Catalog>>>>,
     /// Kept when a provider has ended: its names must not move to another one.
-    newest: Vec<Arc<Catalog>>,
-    prefixes: Vec<Option<Arc<str>>>,
+    newest: Vec<CatalogSource>,
     natives: usize,
     era: Era,
 }
@@ -36,17 +34,11 @@ impl Catalogs {
     fn merge(&mut self) -> Arc<Merged> {
         for (newest, input) in self.newest.iter_mut().zip(&mut self.inputs) {
             if let Some(input) = input {
-                *newest = input.borrow_and_update().clone();
-                Catalog::fit(newest, self.era);
+                newest.catalog = input.borrow_and_update().clone();
+                Catalog::fit(&mut newest.catalog, self.era);
             }
         }
-        let named = self.names.iter().zip(&self.prefixes);
-        let sources = named.zip(&self.newest).map(|((name, prefix), catalog)| CatalogSource {
-            name: name.clone(),
-            prefix: prefix.clone(),
-            catalog: catalog.clone(),
-        });
-        Arc::new(Merged::of(&sources.collect::<Vec<_>>(), self.natives))
+        Arc::new(Merged::of(&self.newest, self.natives))
     }
 
     /// Returns when one has changed; false when none can change any more.
@@ -78,14 +70,13 @@ pub(super) fn follow(
     start_wait: Duration,
     stop: &CancellationToken,
 ) -> Followed {
-    let mut all = Catalogs {
-        names: providers.iter().map(|provider| provider.name().into()).collect(),
-        inputs: providers.iter().map(|provider| Some(provider.catalog(era))).collect(),
-        newest: vec![Arc::default(); providers.len()],
-        prefixes: providers.iter().map(|provider| provider.prefix().map(Arc::from)).collect(),
-        natives,
-        era,
+    let source = |provider: &Arc<dyn Provider>| CatalogSource {
+        name: provider.name().into(),
+        prefix: provider.prefix().map(Arc::from),
+        catalog: Arc::default(),
     };
+    let inputs = providers.iter().map(|provider| Some(provider.catalog(era))).collect();
+    let mut all = Catalogs { inputs, newest: providers.iter().map(source).collect(), natives, era };
     let first = all.merge();
     let (catalogs, catalog) = watch::channel(first.catalog.clone());
     let (views, merged) = watch::channel(first);
@@ -98,19 +89,8 @@ pub(super) fn follow(
         loop {
             let is_start = tokio::select! {
                 _ = &mut started, if !set.initialized() => true,
-                more = all.changed() => {
-                    if !more {
-                        // No more changes are possible.
-                        let _ = set.set(());
-                        return;
-                    }
-                    false
-                }
-                () = stop.cancelled() => {
-                    // Requests that wait for a start go on with the names that there are.
-                    let _ = set.set(());
-                    return;
-                }
+                more = all.changed() => if more { false } else { break },
+                () = stop.cancelled() => break,
             };
             let merged = all.merge();
             let catalog = merged.catalog.clone();
@@ -121,6 +101,8 @@ pub(super) fn follow(
                 let _ = set.set(());
             }
         }
+        // Requests that wait for a start go on with the names that are known.
+        let _ = set.set(());
     });
     Followed { merged, catalog, has_started }
 }
@@ -134,11 +116,7 @@ pub(super) async fn follow_events(
     to: broadcast::Sender<Event>,
     stop: CancellationToken,
 ) {
-    loop {
-        let event = tokio::select! {
-            event = from.recv() => event,
-            () = stop.cancelled() => return,
-        };
+    while let Some(event) = stop.run_until_cancelled(from.recv()).await {
         match event {
             Ok(Event::ResourceUpdated { uri }) => {
                 if let Some(prefix) = &prefix {

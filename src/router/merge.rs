@@ -4,7 +4,7 @@ use std::collections::HashMap;
 use std::sync::{Arc, OnceLock};
 
 use erlmcp_metrics::Histogram;
-use serde_json::Value;
+use serde_json::{Value, json};
 
 use super::headers::{HeaderParam, header_params};
 use super::listing::Pages;
@@ -187,22 +187,14 @@ fn renamed(kind: ListKind, provider: &str, item: &Item) -> Item {
 
 /// The union: an object's members are united, `true` wins over `false`.
 fn merge_offers(sources: &[CatalogSource]) -> ServerCapabilities {
-    let mut united = serde_json::Map::new();
-    for source in sources {
-        for (name, value) in source.catalog.offers.0.iter() {
-            let Ok(value) = serde_json::from_str::<Value>(value.get()) else { continue };
-            match united.get_mut(name) {
-                Some(old) => unite(old, value),
-                None => {
-                    united.insert(name.to_owned(), value);
-                }
-            }
+    let mut united = json!({});
+    for (name, value) in sources.iter().flat_map(|source| source.catalog.offers.0.iter()) {
+        if let Ok(value) = serde_json::from_str::<Value>(value.get()) {
+            unite(&mut united, json!({ name: value }));
         }
     }
     let mut members = RawObject::new();
-    for (name, value) in &united {
-        members.set(name, raw(value));
-    }
+    united.as_object().into_iter().flatten().for_each(|(name, value)| members.set(name, raw(value)));
     ServerCapabilities(members)
 }
 

@@ -118,7 +118,7 @@ async fn ask(router: &Router, caller: &Caller, method: &str, params: &Value) -> 
     let text = json!({"jsonrpc": "2.0", "id": 1, "method": method, "params": params}).to_string();
     let Ok(Message::Request(request)) = parse(text.to_owned()) else { panic!("no request: {text}") };
     let (responder, _frames) = Responder::new(None, CancellationToken::new());
-    let answer = router.serve(&request, caller, &responder).await;
+    let answer = router.routes().serve(&request, caller, &responder).await;
     answer.unwrap_or_else(|fault| panic!("{method} {params}: {fault}")).get().to_owned()
 }
 
@@ -170,8 +170,11 @@ async fn providers_get_their_own_names_and_clients_get_names_that_lead_back() {
                 assert_shown(&method, names.shown(&caller, &method, own).to_raw().get());
             }
         }
-        let heard =
-            router.task_params(&caller, &router.task(&caller, &task).unwrap(), &raw(&with_task(true)));
+        let heard = router.routes().task_params(
+            &caller,
+            &router.routes().task(&caller, &task).unwrap(),
+            &raw(&with_task(true)),
+        );
         assert_shown("an event of a task", heard.to_raw().get());
     }
 }

@@ -12,12 +12,8 @@ use tokio_util::sync::CancellationToken;
 
 use super::by_task::TaskMemory;
 use super::dispatch::Routes;
-use super::headers::HeaderParam;
 use super::task_key::TaskKey;
-use crate::mcp::{
-    Caller, Catalog, Era, Event, ListKind, Notification, Provider, RawJson, RawObject, Request, Responder,
-    RpcError, Served, TaskName,
-};
+use crate::mcp::{Catalog, Era, Event, ListKind, Provider};
 
 /// Events of all providers that may wait for the slowest reader. A reader that lags must assume that anything
 /// may have changed.
@@ -76,14 +72,10 @@ impl Router {
         self.routes.send_replace(next).retire();
     }
 
-    fn now(&self) -> Arc<Routes> {
-        self.routes.borrow().clone()
-    }
-
-    /// The merged catalog of `era` now, names as clients see them.
+    /// The current set of providers. A request keeps it to its end.
     #[must_use]
-    pub fn newest(&self, era: Era) -> Arc<Catalog> {
-        self.now().catalog(era)
+    pub fn routes(&self) -> Arc<Routes> {
+        self.routes.borrow().clone()
     }
 
     /// The merged catalog of `era`, to wait for changes of its lists.
@@ -95,78 +87,10 @@ impl Router {
         }
     }
 
-    /// Whether the lists of `era` are whole: the first starts of all providers are over, or took too long.
-    #[must_use]
-    pub fn has_started(&self, era: Era) -> bool {
-        self.now().has_started(era)
-    }
-
-    /// Waits until [`Router::has_started`].
-    pub async fn started(&self, era: Era) {
-        self.now().started(era).await;
-    }
-
     /// Events outside requests, of all providers.
     #[must_use]
     pub fn events(&self) -> broadcast::Receiver<Event> {
         self.events.subscribe()
-    }
-
-    /// Forwards a client's notification to every provider.
-    pub fn notify(&self, notification: &Notification, caller: &Caller) {
-        self.now().notify(notification, caller);
-    }
-
-    /// Notifies every provider that a legacy session has ended.
-    pub fn session_ended(&self, session_key: &str) {
-        self.now().session_ended(session_key);
-    }
-
-    /// The task for which a modern listener gives the id `id`; `None` if it belongs to another client or does
-    /// not exist.
-    #[must_use]
-    pub fn task(&self, caller: &Caller, id: &str) -> Option<TaskName> {
-        self.now().task(caller, id)
-    }
-
-    /// The params of a notification about `task` as this caller may see them.
-    #[must_use]
-    pub fn task_params(&self, caller: &Caller, task: &TaskName, params: &RawJson) -> RawObject {
-        self.now().task_params(caller, task, params)
-    }
-
-    /// The parameters of `tool` that modern clients repeat in headers.
-    #[must_use]
-    pub fn header_params(&self, era: Era, tool: &str) -> Vec<HeaderParam> {
-        self.now().header_params(era, tool)
-    }
-
-    /// The requested page of the list `kind`, completed by `stamp` if the list is new.
-    ///
-    /// # Errors
-    /// -32602 for a cursor that is not one of ours.
-    pub fn page(
-        &self,
-        era: Era,
-        kind: ListKind,
-        params: &RawObject,
-        stamp: impl FnOnce(RawJson) -> RawJson,
-    ) -> Result<RawJson, RpcError> {
-        self.now().page(era, kind, params, stamp)
-    }
-
-    /// Lets the provider serve that the request names; lists are not served but are [`Router::page`]s.
-    ///
-    /// # Errors
-    /// The provider's own fault; -32602 for an unknown tool, prompt or task; the era's "resource not found";
-    /// -32601 for an unknown method.
-    pub fn serve<'a>(
-        &'a self,
-        request: &'a Request,
-        caller: &'a Caller,
-        responder: &'a Responder,
-    ) -> Served<'a> {
-        self.now().serve(request, caller, responder)
     }
 }
 

@@ -144,7 +144,7 @@ async fn ask(router: &Router, caller: &Caller, method: &str, params: Value) -> R
     let text = json!({"jsonrpc": "2.0", "id": 1, "method": method, "params": params}).to_string();
     let Ok(Message::Request(request)) = parse(text.to_owned()) else { panic!("no request: {text}") };
     let (responder, _frames) = Responder::new(None, CancellationToken::new());
-    let answer = router.serve(&request, caller, &responder).await;
+    let answer = router.routes().serve(&request, caller, &responder).await;
     answer.map(|result| serde_json::from_str(result.get()).unwrap())
 }
 
@@ -254,7 +254,7 @@ async fn a_list_shows_what_its_owner_created_over_all_providers_and_pages() {
     assert_eq!(page["x"], "own", "unknown members stay");
     let stolen = json!({ "cursor": page["nextCursor"] });
     assert_eq!(ask(&router, &two, "tasks/list", stolen).await.unwrap_err().code, -32602);
-    router.session_ended("1");
+    router.routes().session_ended("1");
     assert_eq!(listed(&router, &one).await.0, ["native"]);
 }
 
@@ -291,9 +291,13 @@ async fn a_listener_is_notified_of_its_own_tasks_with_their_sealed_ids() {
     let (router, _stop) = node(&[own, up.clone()], 1);
     let (alice, bob) = (modern("alice"), modern("bob"));
     let id = create(&router, &alice, "work", "t").await;
-    assert_eq!(router.task(&bob, &id), None);
-    let task = router.task(&alice, &id).unwrap();
-    assert_ne!(router.task(&alice, "t").unwrap(), task, "the node's own task of that name is another");
+    assert_eq!(router.routes().task(&bob, &id), None);
+    let task = router.routes().task(&alice, &id).unwrap();
+    assert_ne!(
+        router.routes().task(&alice, "t").unwrap(),
+        task,
+        "the node's own task of that name is another"
+    );
     let mut events = router.events();
     let params = raw(&json!({"taskId": "t", "kept": 1.5, "result": {"_meta": {RELATED: {"taskId": "t"}}}}));
     let own = TaskName { upstream: None, own: "t".into() };
@@ -302,7 +306,7 @@ async fn a_listener_is_notified_of_its_own_tasks_with_their_sealed_ids() {
         panic!("another")
     };
     assert_eq!(heard, task);
-    let told = router.task_params(&alice, &task, &params).to_raw();
+    let told = router.routes().task_params(&alice, &task, &params).to_raw();
     let told: Value = serde_json::from_str(told.get()).unwrap();
     assert_eq!(told, json!({"taskId": id, "kept": 1.5, "result": {"_meta": {RELATED: {"taskId": id}}}}));
 }
@@ -310,5 +314,5 @@ async fn a_listener_is_notified_of_its_own_tasks_with_their_sealed_ids() {
 #[tokio::test]
 async fn without_own_tasks_a_listener_can_name_none_that_is_not_sealed() {
     let (router, _stop) = node(&[worker("up", "work")], 0);
-    assert_eq!(router.task(&modern("alice"), "t"), None);
+    assert_eq!(router.routes().task(&modern("alice"), "t"), None);
 }

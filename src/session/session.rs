@@ -191,13 +191,7 @@ impl Session {
 
     /// Runs `work` until it ends or the session does.
     pub fn spawn(self: &Arc<Self>, work: impl Future<Output = ()> + Send + 'static) {
-        let ended = self.ended.clone();
-        self.tasks.spawn(async move {
-            tokio::select! {
-                () = work => {}
-                () = ended.cancelled() => {}
-            }
-        });
+        self.tasks.spawn(self.ended.clone().run_until_cancelled_owned(work));
     }
 
     /// Opens the stream of one request with its reader.

@@ -14,7 +14,6 @@ use super::link::Link;
 use super::sse_pair::{self, SseStreams};
 use super::streamable::{self, guard};
 use super::websocket;
-use crate::clock::Clock;
 use crate::config::ServiceConfig;
 use crate::exchange::Exchange;
 use crate::host_check::HostCheck;
@@ -25,7 +24,6 @@ pub struct HttpService {
     pub(super) exchange: Arc<Exchange>,
     pub(super) host_check: HostCheck,
     pub(super) config: Arc<ServiceConfig>,
-    pub(super) clock: Clock,
     pub(super) bodies: BodyBudget,
     pub(super) anonymous: Arc<str>,
     pub(super) sse_streams: SseStreams,
@@ -41,7 +39,6 @@ impl HttpService {
             bodies: BodyBudget::new(config.http.bodies_bytes_max),
             host_check: HostCheck::new(&config, address),
             config,
-            clock: Clock::new(),
             anonymous: ANONYMOUS.into(),
             sse_streams: SseStreams::default(),
         })

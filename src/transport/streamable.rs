@@ -16,6 +16,7 @@ use super::answer_form::{self, AnswerForm};
 use super::body;
 use super::link::Link;
 use super::{HttpService, sse};
+use crate::clock;
 use crate::exchange::{EncodedResponse, Exchange, MessageOrigin, Rejected, Reply};
 use crate::host_check::OriginError;
 use crate::mcp::{Era, RpcError};
@@ -238,6 +239,6 @@ fn refuse_origin(service: &HttpService, foreign: &OriginError) -> Response {
 impl HttpService {
     /// Spreads the pauses of clients.
     pub(super) fn jitter(&self) -> u64 {
-        self.clock.monotonic_us()
+        clock::monotonic_us()
     }
 }

@@ -34,10 +34,8 @@ pub(super) struct EraAvailability<T> {
 impl<T: Clone> EraAvailability<T> {
     /// State of an upstream before its probe.
     pub(super) fn new() -> EraAvailability<T> {
-        EraAvailability {
-            modern: watch::Sender::new(Availability::Starting),
-            legacy: watch::Sender::new(Availability::Starting),
-        }
+        let starting = || watch::Sender::new(Availability::Starting);
+        EraAvailability { modern: starting(), legacy: starting() }
     }
 
     fn of(&self, era: Era) -> &watch::Sender<Availability<T>> {

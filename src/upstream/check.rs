@@ -6,7 +6,7 @@ use futures_util::FutureExt;
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
 
-use crate::clock::Clock;
+use crate::clock;
 use crate::mcp::{Era, ListKind, RequestStates};
 
 use super::catalog::{KINDS, Lists, collect};
@@ -36,10 +36,9 @@ pub struct CheckStep {
 /// Tests the upstream of `options` in at most 10 s, and passes each step to `report`. Returns whether clients
 /// can use it. Needs a tokio runtime.
 pub async fn check_upstream(options: UpstreamOptions, report: &mut (dyn FnMut(CheckStep) + Send)) -> bool {
-    let clock = Clock::new();
-    let mut since_ms = clock.monotonic_ms();
+    let mut since_ms = clock::monotonic_ms();
     let mut say = |name, done: Result<String, String>| {
-        let now_ms = clock.monotonic_ms();
+        let now_ms = clock::monotonic_ms();
         let took_ms = now_ms - std::mem::replace(&mut since_ms, now_ms);
         let is_ok = done.is_ok();
         report(CheckStep { name, took_ms, text: done.unwrap_or_else(|why| why), is_ok });
@@ -84,7 +83,7 @@ fn open(options: UpstreamOptions) -> Result<std::sync::Arc<Connections>, Upstrea
     // Short steps: the test is to end in time.
     let options = UpstreamOptions { stop_step_ms: 200, ..options };
     let states = RequestStates::new(&[], 0);
-    let deps = UpstreamDeps { launcher: None, now_unix_ms: || Clock::new().unix_ms(), states };
+    let deps = UpstreamDeps { launcher: None, states };
     connections(options, &deps, &Spawner::start(None)?, CancellationToken::new(), &TaskTracker::new())
 }
 

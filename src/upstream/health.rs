@@ -6,6 +6,7 @@ use erlmcp_metrics::{Figure, Histogram, Register, Series};
 use parking_lot::Mutex;
 
 use crate::api::{HealthState, UpstreamCounts};
+use crate::clock;
 
 /// Longest error text kept, in bytes.
 const ERROR_BYTES_MAX: usize = 500;
@@ -66,7 +67,6 @@ impl UpstreamCounters {
 #[derive(Debug)]
 pub(super) struct HealthCell {
     inner: Mutex<HealthSnapshot>,
-    now_unix_ms: fn() -> u64,
 }
 
 #[derive(Clone, Debug)]
@@ -84,17 +84,17 @@ pub(super) struct HealthSnapshot {
 }
 
 impl HealthCell {
-    pub(super) fn new(now_unix_ms: fn() -> u64) -> HealthCell {
+    pub(super) fn new() -> HealthCell {
         let snapshot = HealthSnapshot {
             state: HealthState::Starting,
-            since_unix_ms: now_unix_ms(),
+            since_unix_ms: clock::unix_ms(),
             last_error: None,
             cause: None,
             restarts: 0,
             alike: 0,
             is_told: false,
         };
-        HealthCell { inner: Mutex::new(snapshot), now_unix_ms }
+        HealthCell { inner: Mutex::new(snapshot) }
     }
 
     pub(super) fn read(&self) -> HealthSnapshot {
@@ -102,13 +102,12 @@ impl HealthCell {
     }
 
     pub(super) fn set(&self, state: HealthState) {
-        let now = (self.now_unix_ms)();
         let mut snapshot = self.inner.lock();
         if snapshot.state != state && snapshot.state != HealthState::Stopped {
             // Attempts to start do not interrupt an outage.
             let is_out = |state| matches!(state, HealthState::Down | HealthState::Starting);
             if !(is_out(snapshot.state) && is_out(state)) {
-                snapshot.since_unix_ms = now;
+                snapshot.since_unix_ms = clock::unix_ms();
             }
             snapshot.state = state;
         }
@@ -135,10 +134,7 @@ impl HealthCell {
     /// `cause` is `why` with what only operators may read.
     pub(super) fn failed(&self, why: &str, cause: &str) -> Option<u64> {
         self.set(HealthState::Down);
-        let mut end = why.len().min(ERROR_BYTES_MAX);
-        while !why.is_char_boundary(end) {
-            end -= 1;
-        }
+        let end = why.floor_char_boundary(ERROR_BYTES_MAX);
         let mut snapshot = self.inner.lock();
         let is_alike = snapshot.last_error.as_deref() == Some(&why[..end]);
         snapshot.alike = if is_alike { snapshot.alike + 1 } else { 1 };
@@ -156,7 +152,7 @@ mod tests {
 
     #[test]
     fn a_failure_is_logged_at_growing_intervals_and_its_end_once() {
-        let cell = HealthCell::new(|| 0);
+        let cell = HealthCell::new();
         let told: Vec<_> = (0..9).filter_map(|_| cell.failed("refused", "")).collect();
         assert_eq!(told, [1, 2, 4, 8]);
         assert_eq!((cell.failed("exit status: 1", ""), cell.failed("refused", "")), (Some(1), Some(1)));

@@ -7,7 +7,7 @@ use std::time::Duration;
 use tokio::sync::{broadcast, watch};
 
 use crate::api::Upstream;
-use crate::clock::Clock;
+use crate::clock;
 use crate::mcp::{
     Caller, Catalog, Era, Event, LogLevel, Method, Names, Notification, Provider, RawJson, RawObject,
     Request, Responder, RpcError, Served,
@@ -207,9 +207,9 @@ impl Provider for UpstreamProvider {
 
     fn serve<'a>(&'a self, request: &'a Request, caller: &'a Caller, responder: &'a Responder) -> Served<'a> {
         let work = |permit| self.pass(request, caller, responder, permit);
-        let (clock, state, parked) = (Clock::new(), &self.connections.state, &self.connections.parked);
+        let (state, parked) = (&self.connections.state, &self.connections.parked);
         Box::pin(async move {
-            let started_us = clock.monotonic_us();
+            let started_us = clock::monotonic_us();
             let result = match parked.state_in(request) {
                 Some(waiting) => {
                     let resumed = Box::pin(parked.resume(&waiting, request, caller, responder));
@@ -219,7 +219,7 @@ impl Provider for UpstreamProvider {
                 }
                 None => state.bounded(request, caller, responder, work).await,
             };
-            state.counts.durations.record(clock.monotonic_us().saturating_sub(started_us));
+            state.counts.durations.record(clock::monotonic_us().saturating_sub(started_us));
             result
         })
     }

@@ -34,8 +34,6 @@ pub struct UpstreamDeps {
     /// Program (and arguments) to which `upstream-exec PARENT -- command` is appended to start a child that
     /// dies with the node; `None` starts commands directly.
     pub launcher: Option<Vec<OsString>>,
-    /// Unix time in milliseconds, for health only.
-    pub now_unix_ms: fn() -> u64,
     /// Names of calls that wait for their clients.
     pub states: RequestStates,
 }
@@ -205,7 +203,7 @@ pub(super) fn connections(
     stop: CancellationToken,
     tasks: &TaskTracker,
 ) -> Result<Arc<Connections>, UpstreamError> {
-    let state = Arc::new(UpstreamState::new(options, deps.now_unix_ms));
+    let state = Arc::new(UpstreamState::new(options));
     let upstream = &state.options.upstream;
     let (connector, are_apart): (Box<dyn Connector>, bool) = if upstream.url.is_some() {
         let connector = HttpConnector::new(state.clone());

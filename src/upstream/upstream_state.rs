@@ -50,7 +50,6 @@ pub(super) struct UpstreamState {
     pub(super) tells_progress_apart: AtomicBool,
     /// Cancelled when its first start is over: its lists were read, or it failed.
     pub(super) tried: CancellationToken,
-    now_unix_ms: fn() -> u64,
     permits: Arc<RequestPermits>,
     health_cells: Mutex<Vec<Arc<HealthCell>>>,
     /// Notes that operators have read already.
@@ -60,7 +59,7 @@ pub(super) struct UpstreamState {
 }
 
 impl UpstreamState {
-    pub(super) fn new(options: UpstreamOptions, now_unix_ms: fn() -> u64) -> UpstreamState {
+    pub(super) fn new(options: UpstreamOptions) -> UpstreamState {
         let gateway = &options.gateway;
         let permits = RequestPermits::new(gateway.queue_requests_max as usize, gateway.client_percent_max);
         UpstreamState {
@@ -72,7 +71,6 @@ impl UpstreamState {
             heard: AtomicU64::new(0),
             tells_progress_apart: AtomicBool::new(false),
             tried: CancellationToken::new(),
-            now_unix_ms,
             permits,
             health_cells: Mutex::default(),
             notes: Mutex::default(),
@@ -108,7 +106,7 @@ impl UpstreamState {
 
     /// A further part (a child, an endpoint) whose state counts for this upstream's health.
     pub(super) fn health_cell(&self) -> Arc<HealthCell> {
-        let health_cell = Arc::new(HealthCell::new(self.now_unix_ms));
+        let health_cell = Arc::new(HealthCell::new());
         self.health_cells.lock().push(health_cell.clone());
         health_cell
     }

@@ -4,7 +4,6 @@ use std::net::{TcpListener, TcpStream};
 use std::time::{Duration, Instant};
 
 use erlmcp::admission::Gate;
-use erlmcp::clock::Clock;
 
 /// Nanoseconds of one `act`, the best of some rounds.
 fn nanoseconds(times: u32, mut act: impl FnMut()) -> u128 {
@@ -21,7 +20,7 @@ fn nanoseconds(times: u32, mut act: impl FnMut()) -> u128 {
 #[test]
 #[ignore = "a benchmark: needs a release build and a quiet machine"]
 fn cost_of_the_gate() {
-    let gate = Gate::alone(100_000, Clock::new());
+    let gate = Gate::alone(100_000);
     let alone = nanoseconds(1_000_000, || drop(gate.admit()));
     let two = std::thread::scope(|scope| {
         let both = [0, 1].map(|_| scope.spawn(|| nanoseconds(1_000_000, || drop(gate.admit()))));

@@ -5,7 +5,6 @@ use std::sync::Arc;
 
 use erlmcp::admission::{Gate, SharedBudget};
 use erlmcp::client_address::ClientAddress;
-use erlmcp::clock::Clock;
 use erlmcp::config::ServiceConfig;
 use erlmcp::exchange::{Exchange, ExchangeOptions, LISTENERS_MAX};
 use erlmcp::mcp::{Provider, raw};
@@ -90,7 +89,7 @@ impl Server {
             recorder.figures().clone(),
             &stop,
         );
-        let gate = Gate::alone(config.http.connections_max, Clock::new());
+        let gate = Gate::alone(config.http.connections_max);
         let mut budget = SharedBudget::default();
         if config.limits.enabled {
             let _ = gate.handle(Event::View(with_a_budget()));
@@ -106,7 +105,6 @@ impl Server {
             node_id: 7,
             config: config.clone(),
             listeners_max,
-            clock: Clock::new(),
             drain: ending.state.clone(),
             stop: stop.clone(),
         });

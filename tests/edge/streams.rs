@@ -1,5 +1,6 @@
 //! Server-sent events of legacy sessions: what they carry, how they break and go on.
 
+use erlmcp::clock;
 use erlmcp::mcp::Event;
 use serde_json::json;
 
@@ -317,7 +318,7 @@ async fn idle_sessions_end_unless_their_stream_is_open() {
     let exchange = server.edge.exchange();
     let (idle, listening) = (server.session().await, server.session().await);
     let (stream, _) = listen(&server, &listening).await;
-    let later = erlmcp::clock::Clock::new().monotonic_ms() + 1_800_001;
+    let later = clock::monotonic_ms() + 1_800_001;
     exchange.sweep(later).await;
     assert_eq!(server.fake.ended.lock().unwrap().as_slice(), std::slice::from_ref(&idle));
     assert_eq!(server.wire().await.legacy(&idle, &call(1, "echo", &json!({}))).await.status, 404);

@@ -247,7 +247,7 @@ async fn call(router: &Router, name: &str) -> Result<String, RpcError> {
     let client = Client::legacy();
     let request = client.request("tools/call", &json!({"name": name, "arguments": {}}).to_string());
     let (responder, _outbox) = Responder::new(None, CancellationToken::new());
-    router.serve(&request, &client.caller, &responder).await.map(|result| result.get().to_owned())
+    router.routes().serve(&request, &client.caller, &responder).await.map(|result| result.get().to_owned())
 }
 
 #[tokio::test]
@@ -257,9 +257,9 @@ async fn lists_and_calls_wait_for_an_upstream_that_starts_for_the_first_time() {
     slow.upstream.command = Some("sh".to_owned());
     slow.upstream.args = vec!["-c".to_owned(), format!("sleep 0.5; exec python3 {server}")];
     let (upstreams, router, _stop) = routed(vec![slow, fake("quick", &[])], Duration::from_secs(30));
-    assert!(!router.has_started(Era::Legacy));
+    assert!(!router.routes().has_started(Era::Legacy));
     let listing = async {
-        router.started(Era::Legacy).await;
+        router.routes().started(Era::Legacy).await;
         assert_eq!(echoes(&router), ["slow__echo", "quick__echo"]);
     };
     let (answer, ()) = tokio::join!(call(&router, "slow__echo"), listing);
@@ -301,7 +301,7 @@ async fn the_prefix_of_names_depends_only_on_the_configuration() {
         ),
     ] {
         let (upstreams, router, _stop) = routed(options, Duration::from_secs(30));
-        router.started(Era::Legacy).await;
+        router.routes().started(Era::Legacy).await;
         assert_eq!(echoes(&router), expected);
         upstreams.stop().await;
     }
@@ -311,14 +311,14 @@ async fn the_prefix_of_names_depends_only_on_the_configuration() {
 async fn one_hung_upstream_delays_no_other() {
     let (upstreams, router, _stop) =
         routed(vec![fake("hung", &[]), fake("up", &[])], Duration::from_secs(30));
-    router.started(Era::Legacy).await;
+    router.routes().started(Era::Legacy).await;
     signal(upstreams.health()[0].pids[0].into(), rustix::process::Signal::STOP);
     let client = Client::legacy();
     let ask = |method: &str, params: &str| {
         let (request, router, caller) = (client.request(method, params), &router, &client.caller);
         async move {
             let (responder, _outbox) = Responder::new(None, CancellationToken::new());
-            let answer = router.serve(&request, caller, &responder).await;
+            let answer = router.routes().serve(&request, caller, &responder).await;
             answer.map(|result| result.get().to_owned())
         }
     };

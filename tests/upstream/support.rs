@@ -44,13 +44,8 @@ pub fn quick(mut options: UpstreamOptions) -> UpstreamOptions {
     options
 }
 
-pub fn now_unix_ms() -> u64 {
-    let since = std::time::SystemTime::now().duration_since(std::time::UNIX_EPOCH).unwrap();
-    u64::try_from(since.as_millis()).unwrap()
-}
-
 pub fn deps() -> UpstreamDeps {
-    UpstreamDeps { launcher: None, now_unix_ms, states: RequestStates::new(b"secret", 1) }
+    UpstreamDeps { launcher: None, states: RequestStates::new(b"secret", 1) }
 }
 
 pub fn start(options: Vec<UpstreamOptions>) -> (Upstreams, Vec<Arc<dyn Provider>>) {

@@ -4,7 +4,6 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 
 use erlmcp::admission::{Gate, SharedBudget};
-use erlmcp::clock::Clock;
 use erlmcp::config::ServiceConfig;
 use erlmcp::drain::DrainState;
 use erlmcp::exchange::{Exchange, ExchangeOptions, LISTENERS_MAX};
@@ -49,7 +48,6 @@ impl Node {
             node_id: 7,
             config: config.clone(),
             listeners_max: LISTENERS_MAX,
-            clock: Clock::new(),
             drain: DrainState::default(),
             stop: stop.clone(),
         });
@@ -57,7 +55,7 @@ impl Node {
         let edge = HttpService::new(exchange, config.clone(), address);
         let ending = Ending::at_once(stop.clone());
         let http = HttpProtocol::new((Some(edge.clone()), edge.routes()), &config, &ending, rates.clone());
-        let gate = Gate::alone(config.http.connections_max, Clock::new());
+        let gate = Gate::alone(config.http.connections_max);
         let options = ListenerOptions { gate, recorder, rates, refused_max: 9, ending };
         tokio::spawn(async move { net::serve(Listener::Tcp(socket), http, &config, options).await });
         Node { address, upstreams, _stop: stop.drop_guard() }

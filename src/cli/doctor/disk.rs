@@ -7,7 +7,7 @@ use std::fs::{self, File, OpenOptions};
 use std::io::Write as _;
 use std::path::{Path, PathBuf};
 
-use crate::clock::Clock;
+use crate::clock;
 use crate::config::Config;
 
 use super::Finding;
@@ -49,13 +49,12 @@ fn measure(dir: &Path) -> std::io::Result<(u64, u64)> {
 }
 
 fn time_writes(mut file: File) -> std::io::Result<(u64, u64)> {
-    let clock = Clock::new();
     let mut times = Vec::with_capacity(WRITES);
     for _ in 0..WRITES {
-        let start = clock.monotonic_us();
+        let start = clock::monotonic_us();
         file.write_all(&[0x5a; WRITE_BYTES])?;
         file.sync_data()?;
-        times.push(clock.monotonic_us().saturating_sub(start));
+        times.push(clock::monotonic_us().saturating_sub(start));
     }
     times.sort_unstable();
     Ok((times[times.len() / 2], times[times.len() - 1]))

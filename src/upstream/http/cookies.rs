@@ -9,7 +9,7 @@ use http::header::{COOKIE, SET_COOKIE};
 use http::{HeaderMap, HeaderValue};
 use parking_lot::Mutex;
 
-use crate::clock::Clock;
+use crate::clock;
 
 /// Most cookies of one session, as RFC 6265, section 6.1, suggests.
 const COOKIES_MAX: usize = 50;
@@ -53,7 +53,7 @@ fn is_over(attributes: &str) -> bool {
         match name.trim().to_ascii_lowercase().as_str() {
             "max-age" => value.trim().parse::<i64>().is_ok_and(|seconds| seconds <= 0),
             "expires" => httpdate::parse_http_date(value.trim()).is_ok_and(|end| {
-                let now = Duration::from_millis(Clock::new().unix_ms());
+                let now = Duration::from_millis(clock::unix_ms());
                 end.duration_since(UNIX_EPOCH).unwrap_or_default() <= now
             }),
             _ => false,

@@ -25,7 +25,7 @@ use tower_http::decompression::{Decompression, DecompressionBody};
 use tower_service::Service;
 
 use crate::causes::with_causes;
-use crate::clock::Clock;
+use crate::clock;
 use crate::config::public_url;
 use crate::mcp::one_line;
 use crate::upstream::failure::{Failure, HttpRefusal, too_long};
@@ -294,7 +294,7 @@ fn retry_after_ms(headers: &HeaderMap) -> Option<u64> {
         return Some(seconds.saturating_mul(1000));
     }
     let at = httpdate::parse_http_date(text).ok()?.duration_since(UNIX_EPOCH).ok()?;
-    Some(u64::try_from(at.as_millis()).ok()?.saturating_sub(Clock::new().unix_ms()))
+    Some(u64::try_from(at.as_millis()).ok()?.saturating_sub(clock::unix_ms()))
 }
 
 /// Target of a redirect that may be followed: 307 and 308 within the same origin, because they keep the

@@ -112,8 +112,9 @@ impl Run {
             let known = self.tasks.iter().filter_map(|task| task.shown.as_ref());
             let guessed = self.tasks.iter().map(|task| &task.own);
             let caller = &one.client.caller;
-            let named =
-                known.chain(guessed).filter(|id| self.router.task(caller, id).as_ref() == Some(&changed));
+            let named = known
+                .chain(guessed)
+                .filter(|id| self.router.routes().task(caller, id).as_ref() == Some(&changed));
             let named: Vec<&String> = named.collect();
             let expected = finished.shown.as_ref().filter(|_| finished.person == person);
             assert_eq!(
@@ -124,7 +125,7 @@ impl Run {
                 finished.own
             );
             if let Some(id) = expected {
-                let told = self.router.task_params(caller, &changed, &params).to_raw();
+                let told = self.router.routes().task_params(caller, &changed, &params).to_raw();
                 let told: Value = serde_json::from_str(told.get()).unwrap();
                 assert_eq!(told, json!({"taskId": id, "status": "completed"}));
             }
