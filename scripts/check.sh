@@ -1,5 +1,5 @@
 #!/usr/bin/env bash
-# All checks of a change: formatting, lints, documentation, tests. Stops at the first failure with its exit code.
+# All checks of a change: formatting, lints, documentation, tests. The exit code is 0 if all pass.
 set -euo pipefail
 
 cd "$(dirname "$(dirname "$(readlink -f "${BASH_SOURCE[0]}")")")"
@@ -18,5 +18,4 @@ if command -v shellcheck >/dev/null; then
 fi
 # Lints are checked while the tests are built, and documentation while its examples are tested.
 export RUSTC_WORKSPACE_WRAPPER=$PWD/scripts/lint/rustc.sh RUSTDOC=$PWD/scripts/lint/rustdoc.sh
-step cargo build --workspace --tests --bins --quiet
 step scripts/test.sh

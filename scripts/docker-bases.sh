@@ -5,9 +5,9 @@
 #        sudo docker-bases.sh debian-python:12 python3     a base for nodes with upstreams in Python (ERLMCP_BASE_IMAGE)
 #
 #   ERLMCP_DEBIAN_SUITE=bookworm
-#   ERLMCP_DEBIAN_MIRROR=             without: debootstrap's own
+#   ERLMCP_DEBIAN_MIRROR=http://deb.debian.org/debian
 #
-# Needs root and debootstrap. An image that is there is kept.
+# Needs root and mmdebstrap. An image that is there is kept.
 set -euo pipefail
 
 case ${1:-} in -h | --help)
@@ -25,15 +25,18 @@ if docker image inspect "$image" >/dev/null 2>&1; then
     echo "$image is there already"
     exit 0
 fi
-(($(id -u) == 0)) || die "debootstrap needs root: sudo $0 $*"
-command -v debootstrap >/dev/null || die "debootstrap is missing: apt-get install debootstrap"
+(($(id -u) == 0)) || die "mmdebstrap needs root: sudo $0 $*"
+command -v mmdebstrap >/dev/null || die "mmdebstrap is missing: apt-get install mmdebstrap"
 
 tree=$(mktemp -d)
 trap 'rm -rf "$tree"' EXIT
 echo "making $image: Debian ${ERLMCP_DEBIAN_SUITE:-bookworm} with $packages ..."
-debootstrap --variant=minbase --include="${packages// /,}" "${ERLMCP_DEBIAN_SUITE:-bookworm}" "$tree" ${ERLMCP_DEBIAN_MIRROR:+"$ERLMCP_DEBIAN_MIRROR"} >"$tree.log" 2>&1 || {
+# HAProxy runs once its packages are unpacked, which takes a fifth of the time of an installation.
+if [[ $packages == haproxy ]]; then variant=extract; else variant=minbase; fi
+mmdebstrap --variant="$variant" --include="${packages// /,}" "${ERLMCP_DEBIAN_SUITE:-bookworm}" "$tree" \
+    "${ERLMCP_DEBIAN_MIRROR:-http://deb.debian.org/debian}" >"$tree.log" 2>&1 || {
     tail -n 5 "$tree.log" >&2
-    die "debootstrap failed; its log is $tree.log"
+    die "mmdebstrap failed; its log is $tree.log"
 }
 rm -f "$tree.log"
 # What only the making of packages needs.

@@ -39,7 +39,7 @@ def check(mutant):
     """Exit code and the errors of the mutant's test or command, and the exit code that means red."""
     if "test" in mutant:
         test = mutant["test"].split()
-        return *run(["cargo", "nextest", "run", "--no-fail-fast", "--cargo-quiet", *test]), 100
+        return *run(["cargo", "nextest", "run", "--max-fail", "1:immediate", "--cargo-quiet", *test]), 100
     code, errors = run(["bash", "-c", mutant["build"]])
     if code != 0:
         # Neither green nor red, whatever the build's code was.
@@ -79,7 +79,8 @@ def main():
     mutants = [file.get("defaults", {}) | mutant for file in files for mutant in file["mutant"]]
     mutants = [m for m in mutants if not wanted or any(word in m["name"] for word in wanted)]
     failed = 0
-    for mutant in mutants:
+    # Mutants of one file follow each other, so that less is built again.
+    for mutant in sorted(mutants, key=lambda mutant: mutant["file"]):
         why = judge(mutant)
         failed += why is not None
         print(f"{'caught' if why is None else 'NOT CAUGHT'}  {mutant['name']}" + (f": {why}" if why else ""), flush=True)

@@ -80,7 +80,7 @@ known_nodes() {
 # When the process was started, in ticks since boot: a number that a reused pid does not share.
 started_at() {
     local stat
-    stat=$(cat "/proc/$1/stat" 2>/dev/null) || return 1
+    read -r stat 2>/dev/null <"/proc/$1/stat" || return 1
     # The name in parentheses may hold anything; what follows the last one is fields 3 and up.
     read -ra fields <<<"${stat##*) }"
     [[ ${fields[0]} != Z ]] || return 1
@@ -89,11 +89,11 @@ started_at() {
 
 # The pid of node $1, if the process that this script started is still running.
 alive() {
-    local pid ticks line
+    local pid ticks words
     read -r pid ticks 2>/dev/null <"$(pid_file "$1")" || return 1
     [[ $pid =~ ^[0-9]+$ && $(started_at "$pid") == "$ticks" ]] || return 1
-    line=$(tr '\0' ' ' 2>/dev/null <"/proc/$pid/cmdline") || return 1
-    [[ $line == *" start --id $1 "* ]] || return 1
+    mapfile -d '' words 2>/dev/null <"/proc/$pid/cmdline" || return 1
+    [[ "${words[*]} " == *" start --id $1 "* ]] || return 1
     printf '%s' "$pid"
 }
 

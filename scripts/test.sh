@@ -1,8 +1,6 @@
 #!/usr/bin/env bash
-# All tests: Rust tests, then end-to-end tests. The last line has the numbers of passed and failed tests.
+# All tests: end-to-end tests, then Rust tests. The last line has the numbers of passed and failed tests.
 # Exit codes: 0 all passed; 1 a test failed, or none ran.
-#
-# End to end: tests/e2e/run.sh, whose last line is "N passed, N failed".
 set -uo pipefail
 
 root=$(dirname "$(dirname "$(readlink -f "${BASH_SOURCE[0]}")")")
@@ -10,8 +8,9 @@ cd "$root" || exit 1
 export CARGO_TERM_COLOR=never
 
 out=$(mktemp)
-documented=$(mktemp)
-trap 'rm -f "$out" "$documented"' EXIT
+beside=$(mktemp)
+computing=''
+trap 'rm -f "$out" "$beside"; [[ -z $computing ]] || kill -- "-$computing"' EXIT
 passed=0
 failed=0
 
@@ -38,13 +37,41 @@ count() {
     failed=$((failed + bad))
 }
 
-# The same as in scripts/check.sh: without the tests, cargo would build the dependencies with other features.
-cargo build --quiet --workspace --tests --bins || exit 1
-programs=${CARGO_TARGET_DIR:-$root/target}/debug
+# Most tests wait for half of their time. The shell command $1 gets that time, and no more: Linux divides processors
+# among sessions first (autogroup), so it has a session of its own with the lowest weight.
+start_in_idle_time() {
+    printf '\n== meanwhile: %s\n' "$1" >"$beside"
+    setsid chrt --idle 0 bash -c "{ echo 19 >/proc/self/autogroup; } 2>/dev/null; $1" >>"$beside" 2>&1 &
+    computing=$!
+}
 
-# The documentation gets the processor time that the other tests leave.
-nice -n 19 cargo test --workspace --doc >"$documented" 2>&1 &
-documenting=$!
+# Waits for that command, prints its output, and keeps it in $out.
+finish_idle_work() {
+    wait "$computing"
+    local code=$?
+    computing=''
+    tee "$out" <"$beside"
+    return "$code"
+}
+
+totals='^[0-9]+ passed, [0-9]+ failed$'
+built=${CARGO_TARGET_DIR:-$root/target}/debug/erlmcp-node
+end_to_end() {
+    ERLMCP_BIN=${ERLMCP_BIN:-$built} shown tests/e2e/run.sh "$@"
+    count $? "$totals"
+}
+
+# Without a test among the targets, cargo would build the dependencies with other features, and later once more.
+shown cargo build --quiet --workspace --bin erlmcp-node --test tidy || exit 1
+
+start_in_idle_time 'cargo build --quiet --workspace --tests --bins'
+end_to_end alone
+finish_idle_work || exit 1
+
+start_in_idle_time "ERLMCP_BIN=${built@Q} tests/e2e/run.sh model && cargo test --quiet --workspace --doc"
+end_to_end stress parallel
+finish_idle_work
+count $? "^test result:|$totals"
 
 if cargo nextest --version >/dev/null 2>&1; then
     # Most tests wait for something.
@@ -55,15 +82,6 @@ else
     shown cargo test --workspace --all-targets --no-fail-fast
     count $? '^test result:'
 fi
-
-printf '\n== cargo test --workspace --doc\n'
-wait "$documenting"
-code=$?
-tee "$out" <"$documented"
-count "$code" '^test result:'
-
-ERLMCP_BIN=${ERLMCP_BIN:-$programs/erlmcp-node} shown tests/e2e/run.sh
-count $? '^[0-9]+ passed, [0-9]+ failed$'
 
 printf '\n%s passed, %s failed\n' "$passed" "$failed"
 ((failed == 0 && passed > 0))

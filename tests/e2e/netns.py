@@ -51,7 +51,9 @@ class Apart:
         ip("link", "set", "bridge", "up", namespace=self.hub)
         for node in self.ids():
             own = self.namespace(node)
-            ip("netns", "add", own)
+            # With a small table of sockets of its own (Linux 6.1), reading /proc/net/tcp takes much less time.
+            add = f"echo 4096 >/proc/sys/net/ipv4/tcp_child_ehash_entries; ip netns add {own}"
+            subprocess.run(["unshare", "--net", "sh", "-c", add], check=True)
             ip("link", "set", "lo", "up", namespace=own)
             # A netns' name is too long beside the rest of a link's.
             ip("link", "add", f"{self.tag}c{node}", "type", "veth", "peer", "name", "clients", "netns", own)

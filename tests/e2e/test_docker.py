@@ -44,7 +44,7 @@ def need_haproxy():
         return
     made = subprocess.run([str(ROOT / "scripts" / "docker-bases.sh")], capture_output=True, text=True, timeout=300)
     # A machine that reaches neither a registry nor a mirror has no HAProxy to test with; a script that is wrong is another matter.
-    if any(words in made.stderr for words in ("debootstrap failed", "debootstrap is missing", "needs root")):
+    if any(words in made.stderr for words in ("mmdebstrap failed", "mmdebstrap is missing", "needs root")):
         pytest.skip(f"{HAPROXY} can neither be pulled nor made: {made.stderr.strip()}")
     assert made.returncode == 0, f"{made.stdout}{made.stderr}"
 
@@ -148,7 +148,8 @@ def fixture(cluster):
     process = subprocess.Popen(words, stdout=subprocess.PIPE, stderr=subprocess.DEVNULL, text=True)
     assert process.stdout.readline().startswith("http://")
     for node in range(1, NODES + 1):
-        # A node waits up to 30 s before it tries an unavailable upstream again.
+        # Without this, a node waits up to 30 s before it tries an unavailable upstream again.
+        assert docker("exec", name(node), "erlmcp-node", "reload").returncode == 0
         wait_for(f"the fixture behind node {node}", lambda: cluster.status(node)["upstreams"][0]["state"] == "ready", seconds=40)
     yield
     process.kill()
@@ -218,15 +219,6 @@ def test_status_and_logs_print_the_state_of_the_cluster(cluster):
     assert not other, "\n".join(other)
     for line in ("/cluster/status", "/mcp", "docker exec", "stop"):
         assert line in cluster.printed, cluster.printed
-
-
-def test_a_second_start_changes_nothing(cluster):
-    def containers():
-        return docker("ps", "--filter", f"label=com.docker.compose.project={PROJECT}", "--format", "{{.ID}} {{.Names}}").stdout
-
-    before = containers()
-    assert "replaced" not in cluster.ok("start")
-    assert containers() == before
 
 
 def test_conflicts_over_ports_networks_and_state_are_named(cluster, tmp_path):
@@ -319,7 +311,11 @@ def test_the_leader_killed_no_call_fails_after_three_seconds_and_it_comes_back(c
     print(f"\nleader killed: {len(early)} of {sum(len(c.calls) for c in callers)} calls failed, {len(late)} of them begun later than "
           f"{NOTICED_S} s; longest gap of a caller {max(c.longest_gap() for c in callers):.2f} s")
     assert not late
-    cluster.ok("start")
+    others = [f"{PROJECT}-haproxy", *(name(node) for node in range(1, NODES + 1) if node != leader)]
+    started = lambda: docker("inspect", "--format", "{{.Id}} {{.State.StartedAt}}", *others).stdout.splitlines()
+    before = started()
+    assert cluster.ok("start").count("replaced") == 1
+    assert started() == before and len(before) == NODES, "a second start changes nothing that runs"
     wait_for("it has caught up", cluster.is_whole)
 
 

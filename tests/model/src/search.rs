@@ -44,11 +44,11 @@ fn expand(form: &Form, chunk: &[(u32, State)], seen: &HashSet<u128>) -> Vec<Next
             let mut state = state.clone();
             // An assertion in the code under search is a finding like any other.
             let done = catch_unwind(AssertUnwindSafe(|| state.step(step, form).err()));
-            let broken = done.unwrap_or_else(|_| Some("it panics".to_owned())).or_else(|| state.broken());
             let key = key(&state, form);
             if seen.contains(&key) || !fresh.insert(key) {
                 continue;
             }
+            let broken = done.unwrap_or_else(|_| Some("it panics".to_owned())).or_else(|| state.broken());
             let broken = broken.or_else(|| {
                 let heals = || if form.is_healed { stuck(&state, form) } else { None };
                 catch_unwind(AssertUnwindSafe(heals)).unwrap_or_else(|_| Some("it panics".to_owned()))
