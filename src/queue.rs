@@ -90,7 +90,7 @@ impl<T> QueueReceiver<T> {
         poll_fn(|cx| self.poll_recv(Some(cx)))
     }
 
-    /// The next item, if one is waiting. The task is no longer woken for an earlier [`QueueReceiver::recv`].
+    /// The next item, if one is waiting. Removes the waker that [`QueueReceiver::recv`] has left.
     pub fn try_recv(&mut self) -> Option<T> {
         match self.poll_recv(None) {
             Poll::Ready(item) => item,

@@ -68,10 +68,10 @@ refusals! {
         "the budget of requests to an upstream is used up; try again later";
     /// The messages that the clients of the whole cluster may send are used up.
     ClusterBudget = 50_312, "cluster_budget",
-        "the cluster takes no more messages in this time; try again soon";
+        "the cluster's limit on messages is reached; try again soon";
     /// This client sends more a second than one may.
     TooFast = 42_906, "too_fast",
-        "too many messages of one client in this time; wait a little";
+        "this client sends messages too fast; try again soon";
     /// This address opens too many connections a second.
     ConnectingTooFast = 42_907, "connecting_too_fast",
         "too many new connections from your address (limits.connections_per_second_per_address)";

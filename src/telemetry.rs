@@ -39,7 +39,7 @@ pub enum Lines {
 #[derive(Debug, thiserror::Error)]
 pub enum TelemetryError {
     /// Neither a level nor a list of directives.
-    #[error("\"{level}\" is no log level: {why}; write info, debug, or target=level, separated by commas")]
+    #[error("\"{level}\" is not a log level: {why}; write info, debug, or target=level, separated by commas")]
     Level {
         /// Text that was given.
         level: String,
@@ -81,7 +81,7 @@ fn filter(level: &str) -> Result<EnvFilter, TelemetryError> {
     // A misspelt level would count as the name of a target, so a single word must be a level.
     let is_list = level.contains(['=', ',']);
     if !is_list && !LEVELS.iter().any(|known| known.eq_ignore_ascii_case(level)) {
-        return Err(fail(format!("it is none of {}", LEVELS.join(", "))));
+        return Err(fail(format!("it must be one of {}", LEVELS.join(", "))));
     }
     EnvFilter::try_new(directives(level)).map_err(|error| fail(error.to_string()))
 }
@@ -126,7 +126,7 @@ mod tests {
         }
         for level in ["loud", "erlmcp=loud", ""] {
             let error = check(level).unwrap_err().to_string();
-            assert!(error.starts_with(&format!("\"{level}\" is no log level")), "{error}");
+            assert!(error.starts_with(&format!("\"{level}\" is not a log level")), "{error}");
         }
     }
 }

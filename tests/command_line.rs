@@ -80,7 +80,7 @@ fn a_bad_log_level_is_found_before_the_node_starts() {
     let dir = tempfile::tempdir().unwrap();
     for line in ["config check --set telemetry.log=loud", "start --id 1 --log loud"] {
         let (code, _, error) = run(dir.path(), line);
-        assert!(code == 1 && error.contains("\"loud\" is no log level"), "{line}: {error}");
+        assert!(code == 1 && error.contains("\"loud\" is not a log level"), "{line}: {error}");
     }
 }
 

@@ -195,6 +195,8 @@ const OPAQUE_WORDS: &[(&str, &str)] = &[
     ("gives way", "is closed"),
     ("gone", "closed, lost, missing"),
     ("anew", "again"),
+    ("ourselves", "the node"),
+    ("of ours", "of this node"),
     ("hears", "receives"),
 ];
 

@@ -332,7 +332,11 @@ impl Core {
             return PeerReply::refuse(StatusCode::BAD_REQUEST, "unreadable", "not a request to join");
         };
         if claim.incarnation != request.from.incarnation {
-            return PeerReply::refuse(StatusCode::BAD_REQUEST, "unreadable", "a claim for another node");
+            return PeerReply::refuse(
+                StatusCode::BAD_REQUEST,
+                "unreadable",
+                "the request to join names another node",
+            );
         }
         if !self.is_leader() {
             return self.refuse_not_leader();
@@ -370,7 +374,7 @@ impl Core {
         // remaining nodes could not decide without it, it stays until they can.
         let removing = self.remove(new.id, true, true);
         match tokio::time::timeout(ASK_TIME / 2, removing).await {
-            Err(_) => not_yet("the lost incarnation is being taken out; ask again".to_owned()),
+            Err(_) => not_yet("the lost node is being removed; try again".to_owned()),
             Ok(Ok(())) => {
                 tracing::warn!(
                     node = new.id,
@@ -378,9 +382,9 @@ impl Core {
                     new = %new.incarnation,
                     "a node lost its data and joined again; its former identity was removed"
                 );
-                not_yet("the lost incarnation was taken out; ask again".to_owned())
+                not_yet("the lost node was removed; try again".to_owned())
             }
-            Ok(Err(error)) => not_yet(format!("the lost incarnation cannot be taken out yet: {error}")),
+            Ok(Err(error)) => not_yet(format!("the lost node cannot be removed yet: {error}")),
         }
     }
 }

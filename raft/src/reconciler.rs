@@ -183,7 +183,7 @@ async fn take(core: &Arc<Core>, metrics: &Metrics, facts: &Facts, step: Step) ->
         Step::Learn(node) => {
             let view = core.view();
             let Some(member) = view.ledger.members().get(&node) else {
-                return Err(format!("node {node} is no member any more"));
+                return Err(format!("node {node} is no longer a member"));
             };
             debug_assert!(!facts.nodes.contains_key(&node), "node {node} is known already");
             let known =

@@ -144,7 +144,7 @@ impl Status {
             (_, Some(0)) => "refuses clients".to_owned(),
             (Some(ms), _) if kept == 0 => format!("serves its clients for {} more", since(ms)),
             (Some(ms), Some(all)) if all > kept => {
-                format!("goes on serving clients, from {} on at most {kept}", since(ms))
+                format!("goes on serving clients, after {} at most {kept} of them", since(ms))
             }
             _ => format!("goes on serving up to {kept} clients"),
         };

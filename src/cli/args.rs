@@ -307,8 +307,8 @@ pub(super) enum QuotaCommand {
     #[command(after_help = "Example: erlmcp-node quota set --connections 50000\n\
         If more connections are open than the new limit allows, none is closed: nodes refuse new ones until \
         enough have ended.\n\
-        A node that has lost contact with the cluster goes on serving its guaranteed part of the limit. What \
-        it has above that it keeps for the length of the lease.\n\
+        A node that has lost contact with the cluster goes on serving its guaranteed part of the limit. It \
+        closes further connections when its lease ends.\n\
         The guaranteed part of a lost node stays reserved until: erlmcp-node remove --id N --dead --now")]
     Set(SetQuotaArgs),
 }
@@ -320,7 +320,7 @@ pub(super) struct SetQuotaArgs {
     /// Most connections of the whole cluster, 1 to 1000000000
     #[arg(long, value_name = "N")]
     pub(super) connections: Option<u64>,
-    /// Time for which a node without contact to the cluster keeps what is above its guaranteed part: 3000 to
+    /// How long a node without contact to the cluster may serve more than its guaranteed part: 3000 to
     /// 3600000 ms
     #[arg(long, value_name = "MS")]
     pub(super) lease_ms: Option<u64>,

@@ -132,7 +132,8 @@ impl Exchange {
     pub fn open_stream(&self, from: &MessageOrigin, last_event_id: Option<&str>) -> Result<Events, Rejected> {
         let session = self.session(from)?;
         let after = last_event_id.filter(|text| !text.is_empty()).map(|text| {
-            text.parse::<EventId>().map_err(|()| RpcError::invalid_request("Last-Event-ID is none of ours"))
+            text.parse::<EventId>()
+                .map_err(|()| RpcError::invalid_request("Last-Event-ID is not an event id of this server"))
         });
         let reader =
             session.read(after.transpose()?).map_err(|gone| RpcError::invalid_request(gone.to_string()))?;

@@ -55,7 +55,7 @@ impl Exchange {
         let revision =
             detect_revision(&message, VersionHeader::NoSuchThing).map_err(|refused| refused.fault)?;
         let (Message::Request(request), Revision::Modern(version)) = (message, revision) else {
-            return Err(RpcError::invalid_request("this is no modern request"));
+            return Err(RpcError::invalid_request("this is not a modern request"));
         };
         let caller = caller_of(&request, version, relayed.principal.into(), relayed.address)?;
         let (responder, mut outbox) = Responder::new(None, CancellationToken::new());

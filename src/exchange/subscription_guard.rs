@@ -86,7 +86,7 @@ async fn subscribe(exchange: &Exchange, caller: &Caller, uri: &str) -> Option<He
         param_headers: Vec::new(),
     };
     if let Err(fault) = exchange.router.routes().serve(&request, caller, &responder).await {
-        tracing::debug!(uri, fault = ?fault.message, "a listener's subscription is not taken");
+        tracing::debug!(uri, fault = ?fault.message, "an upstream refused a subscription");
     }
     responder.take_held()
 }

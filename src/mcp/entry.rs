@@ -196,16 +196,16 @@ fn hold(members: &mut RawObject, rules: &[Rule]) -> Result<bool, String> {
 fn fit(value: &RawJson, shape: &Shape) -> Result<Option<RawJson>, String> {
     let text = || serde_json::from_str::<String>(value.get());
     let first = value.get().bytes().next().unwrap_or_default();
-    let fits = |fits: bool, what: &str| if fits { Ok(None) } else { Err(format!("is no {what}")) };
+    let fits = |fits: bool, what: &str| if fits { Ok(None) } else { Err(format!("is not a valid {what}")) };
     match shape {
         Shape::Text => fits(text().is_ok(), "string"),
         Shape::Flag => fits(matches!(first, b't' | b'f'), "boolean"),
         Shape::Number => fits(matches!(first, b'-' | b'0'..=b'9'), "number"),
-        Shape::Word(words) => fits(text().is_ok_and(|text| words.contains(&&*text)), "word of the protocol"),
+        Shape::Word(words) => fits(text().is_ok_and(|text| words.contains(&&*text)), "keyword"),
         Shape::Uri => fits(text().is_ok_and(|text| has_scheme(&text)), "URI with a scheme"),
         Shape::List(shape) if first == b'[' => fit_list(value, shape),
-        Shape::List(_) => Err("is no list".to_owned()),
-        _ if first != b'{' && !is_empty_list(value) => Err("is no object".to_owned()),
+        Shape::List(_) => Err("is not a list".to_owned()),
+        _ if first != b'{' && !is_empty_list(value) => Err("is not an object".to_owned()),
         Shape::Object(rules) => fit_object(value, |members| hold(members, rules)),
         Shape::Schema => Ok(with_objects(value)),
         Shape::ObjectSchema => {
@@ -359,9 +359,12 @@ mod tests {
         }
         for (entry, why) in [
             (r#"{"inputSchema":{"type":"object"}}"#, "name is missing"),
-            (r#"{"name":7,"inputSchema":{"type":"object"}}"#, "name is no string"),
-            (r#"{"name":"t","inputSchema":7}"#, "\"t\": inputSchema is no object"),
-            (r#"{"name":"t","inputSchema":{"type":"array"}}"#, "\"t\": inputSchema type is no word"),
+            (r#"{"name":7,"inputSchema":{"type":"object"}}"#, "name is not a valid string"),
+            (r#"{"name":"t","inputSchema":7}"#, "\"t\": inputSchema is not an object"),
+            (
+                r#"{"name":"t","inputSchema":{"type":"array"}}"#,
+                "\"t\": inputSchema type is not a valid keyword",
+            ),
             ("7", "an object"),
         ] {
             let refused = shown(ListKind::Tools, entry).unwrap_err();

@@ -106,7 +106,7 @@ impl<S> Socket<S> {
     fn check(&mut self) -> io::Result<()> {
         if self.turn.is_over(clock::monotonic_ms()) {
             let ended =
-                || io::Error::new(io::ErrorKind::ConnectionAborted, "the share of this node has ended");
+                || io::Error::new(io::ErrorKind::ConnectionAborted, "the quota of this node has ended");
             self.turn = self.connection.slot.stay().ok_or_else(ended)?;
         }
         Ok(())
@@ -138,7 +138,7 @@ impl<S> Socket<S> {
             self.timer = None;
         }
         match &mut self.timer {
-            Some(timer) => Pin::new(timer).poll(cx).map(|()| timed_out("the client says nothing")),
+            Some(timer) => Pin::new(timer).poll(cx).map(|()| timed_out("the client sends nothing")),
             None => Poll::Pending,
         }
     }

@@ -147,7 +147,7 @@ async fn send(replica: &ReplicaHandle, request: Request) -> Option<Result<Grant,
     let written = match replica.propose_within(command, Duration::from_millis(ANSWER_MS_MAX)).await {
         Ok(written) => written,
         Err(error) => {
-            tracing::debug!(%error, ?id, "a request for the share has no answer");
+            tracing::debug!(%error, ?id, "a request for quota has no answer");
             return None;
         }
     };

@@ -338,7 +338,7 @@ impl Routes {
         let told = join_all(offering.map(|(provider, _)| async {
             if let Err(fault) = provider.serve(asked.request, asked.caller, asked.responder).await {
                 let method = &*asked.request.method;
-                tracing::debug!(provider = provider.name(), fault = ?fault.message, method, "not taken");
+                tracing::debug!(provider = provider.name(), fault = ?fault.message, method, "refused");
             }
         }));
         // An upstream that hangs gets the level at its next start.

@@ -155,7 +155,7 @@ impl SessionConnections {
             }
         };
         let opened = self.connections.tasks.spawn(opening).await;
-        opened.unwrap_or_else(|_| Err(self.connections.state.fault(method, "its start was given up")))
+        opened.unwrap_or_else(|_| Err(self.connections.state.fault(method, "its start was cancelled")))
     }
 
     /// The session's connection, opened in bounded time if necessary.

@@ -45,7 +45,7 @@ async fn a_question_of_a_cancelled_call_is_not_sent_to_the_only_other_client() {
     assert!(hung.frames.is_empty() && released.frames.is_empty(), "{hung:?} {released:?}");
     let answer = bob.call(&provider, "asked", r#"{"key":"alice"}"#).await.result();
     let why = answer["refused"]["message"].to_string();
-    assert!(why.contains("1 of them given up"), "{answer}");
+    assert!(why.contains("1 of them cancelled"), "{answer}");
     assert!(upstreams.health()[0].counts.unowned >= 1);
     upstreams.stop().await;
 }
@@ -246,7 +246,7 @@ async fn an_http_upstream_without_session_ids_can_ask_only_an_unambiguous_client
     };
     let (hung, asked) = tokio::join!(hanging, asking);
     assert!(hung.frames.is_empty() && asked.frames.is_empty(), "{hung:?} {asked:?}");
-    assert!(asked.result()["answered"]["error"]["message"].as_str().unwrap().contains("which client"));
+    assert!(asked.result()["answered"]["error"]["message"].as_str().unwrap().contains("names no client"));
     // Bob's call was given up; nobody knows whether the upstream is still at it.
     let after = alice.call(&provider, "ask_on_get", "{}").await;
     assert!(after.frames.is_empty() && after.result()["answered"]["error"].is_object(), "{after:?}");

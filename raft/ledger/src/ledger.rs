@@ -156,7 +156,7 @@ impl Ledger {
             Command::SetDraining { node, draining } => self.set_draining(*node, *draining),
             Command::SetLimit { tenant: None, connections } => {
                 let Some(connections) = *connections else {
-                    return Err(out_of_range("the cluster's connections cannot be taken away"));
+                    return Err(out_of_range("the cluster's connection limit cannot be removed"));
                 };
                 self.set_limits(Limits { connections, ..self.limits.clone() })
             }
@@ -174,7 +174,7 @@ impl Ledger {
             }
             Command::SetBudget { tenant: None, budget } => {
                 let Some(budget) = *budget else {
-                    return Err(out_of_range("the cluster's budget cannot be taken away"));
+                    return Err(out_of_range("the cluster's budget cannot be removed"));
                 };
                 self.set_budget(budget)
             }

@@ -65,7 +65,7 @@ fn sync_time(dir: &Path, measured: std::io::Result<(u64, u64)>) -> Finding {
     match measured {
         Ok((median, max)) => {
             let value = format!("{} median, {} at most, in {}", ms(median), ms(max), dir.display());
-            let meaning = "what a commit of the group takes at least";
+            let meaning = "every change of the cluster takes at least this long";
             let finding = Finding::ok("durable write", value, meaning);
             if median > FSYNC_US_WARN {
                 return finding
@@ -97,10 +97,10 @@ fn free_space(dir: &Path, free: std::io::Result<u64>) -> Finding {
     let finding = Finding::ok("free space", value, "store and snapshots of a node take some tens of MiB");
     if free < FREE_BYTES_FAIL {
         return finding
-            .fail("a full disk cannot even be reopened", "free some space, or move cluster.data_dir");
+            .fail("a node cannot start on a full disk", "free some space, or move cluster.data_dir");
     }
     if free < FREE_BYTES_WARN {
-        return finding.warn("a node stops acknowledging when the disk is full", "free some space");
+        return finding.warn("a node accepts no changes while its disk is full", "free some space");
     }
     finding
 }

@@ -55,13 +55,13 @@ fn open_files(files: OpenFiles, wanted: u64, reserve: u64, per_node: u64, global
     let raised = raised.unwrap_or_default();
     if fit < CONNECTIONS_MIN {
         let meaning =
-            format!("{raised}less {reserve} for ourselves and upstreams that leaves {fit} connections");
+            format!("{raised}the node and its upstreams need {reserve}, which leaves {fit} connections");
         return Finding::ok("open files", value, "").fail(meaning, raise);
     }
     if fit < per_node {
         let nodes = global.div_ceil(fit);
         let meaning = format!(
-            "{raised}less {reserve} for ourselves and upstreams this node holds {fit} connections, \
+            "{raised}the node and its upstreams need {reserve}, so it holds {fit} connections, \
              not the {per_node} configured"
         );
         let remedy = format!("{raise}; or run {nodes} nodes for {global} connections (ERLMCP_NODES={nodes})");
@@ -80,8 +80,11 @@ fn memory(available: Option<u64>, limit: Option<u64>) -> Finding {
     let limit =
         limit.map_or("no container limit".to_string(), |limit| format!("container limit {} MiB", mib(limit)));
     let value = format!("{} MiB available, {limit}", mib(available));
-    let finding =
-        Finding::ok("memory", value, "an idle connection takes about 1 KB of ours and 4 KB of the kernel's");
+    let finding = Finding::ok(
+        "memory",
+        value,
+        "an idle connection takes about 2 KB in the node and 4 KB in the kernel",
+    );
     if usable < MEMORY_BYTES_MIN {
         let meaning = format!("less than {} MiB for a node", mib(MEMORY_BYTES_MIN));
         return finding
@@ -96,8 +99,7 @@ fn processors(cores: usize, quota: Option<f64>, workers: usize) -> Finding {
         None => format!("{cores} cores"),
     };
     let threads = if workers == 0 { cores } else { workers };
-    let finding =
-        Finding::ok("processors", value, format!("{threads} worker threads, and control threads apart"));
+    let finding = Finding::ok("processors", value, format!("{threads} worker threads, and two for Raft"));
     if cores == 1 {
         return finding.warn(
             "clients and Raft share one core; elections may happen under load",
@@ -116,7 +118,7 @@ fn clock_source(name: Option<&str>) -> Finding {
             "every reading of the time is a system call",
             "boot with a stable tsc, or choose kvm-clock",
         ),
-        None => Finding::ok("clock", "unknown", "this system does not say which clock it reads"),
+        None => Finding::ok("clock", "unknown", "the clock source cannot be read"),
     }
 }
 
@@ -137,7 +139,11 @@ mod tests {
         let judge = |soft, hard| open_files(OpenFiles { soft, hard }, 0, 256, 25_000, 100_000);
         let small = judge(1024, 20_000);
         assert_eq!(small.verdict, Verdict::Warn);
-        assert!(small.meaning.contains("start raises it to 20000; less 256"), "{}", small.meaning);
+        assert!(
+            small.meaning.contains("start raises it to 20000; the node and its upstreams need 256"),
+            "{}",
+            small.meaning
+        );
         assert!(small.meaning.contains("holds 19744 connections, not the 25000"), "{}", small.meaning);
         assert!(small.remedy.unwrap().contains("ERLMCP_NODES=6"));
         assert_eq!(judge(1024, 25_255).verdict, Verdict::Warn);

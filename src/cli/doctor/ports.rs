@@ -32,16 +32,16 @@ pub(super) fn findings(config: &Config) -> Vec<Finding> {
 
 fn backlog(wanted: u32, somaxconn: Option<u32>) -> Finding {
     let Some(cap) = somaxconn else {
-        return Finding::ok("backlog", wanted.to_string(), "the system does not say how much it allows");
+        return Finding::ok("backlog", wanted.to_string(), "the limit of the system cannot be read");
     };
     let finding = Finding::ok(
         "backlog",
         format!("{wanted} wanted, {cap} allowed"),
-        "connections that may wait while we are busy",
+        "connections that may wait while the node is busy",
     );
     if cap < wanted {
         return finding.warn(
-            format!("the system cuts it to {cap}: a storm of clients meets resets sooner"),
+            format!("the system cuts it to {cap}: connections may be reset when many arrive at once"),
             format!("sysctl -w net.core.somaxconn={wanted}"),
         );
     }

@@ -93,7 +93,7 @@ async fn ask(
     let members = question.to_object().unwrap_or_default();
     let method = Method::from(&*members.text("method").unwrap_or_default());
     if method.client_capability().is_none() {
-        return Err(Failure::invalid(format!("it asks for {:?}, which is no question", method.as_str())));
+        return Err(Failure::invalid(format!("it asks for {:?}, which is not a question", method.as_str())));
     }
     let params = members.object("params").unwrap_or_default();
     let mut question =

@@ -203,7 +203,7 @@ mod tests {
         let (lists, notes) = read_with_notes(&Pages { asked: AtomicUsize::new(0), answer }, "{}").await;
         let names: Vec<&str> = lists[0].iter().map(|item| &*item.key).collect();
         assert_eq!(names, ["a"]);
-        let left_out = r#"tool "b": inputSchema is no object: it is left out"#;
+        let left_out = r#"tool "b": inputSchema is not an object: it is left out"#;
         assert_eq!(notes, [left_out, "it offers tools but does not declare the capability \"tools\""]);
         let refuses = |_, _: &str| Err(Failure::Refused(RpcError::new(code::METHOD_NOT_FOUND, "no")));
         let pages = Pages { asked: AtomicUsize::new(0), answer: refuses };

@@ -91,11 +91,11 @@ impl McpClient {
             Attribution::Several { calls, abandoned } => {
                 let given_up = match abandoned {
                     0 => String::new(),
-                    _ => format!(", {abandoned} of them given up and never answered,"),
+                    _ => format!(", {abandoned} of them cancelled and never answered,"),
                 };
                 format!(
-                    "{calls} requests or tasks are running{given_up} and nothing tells which client is \
-                     asked; {remedy}"
+                    "{calls} requests or tasks are running{given_up} and the question names no \
+                     client; {remedy}"
                 )
             }
             Attribution::Gone => "the client that it belongs to waits no more".to_owned(),
