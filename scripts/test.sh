@@ -62,11 +62,13 @@ end_to_end() {
 }
 
 # Without a test among the targets, cargo would build the dependencies with other features, and later once more.
-shown cargo build --quiet --workspace --bin erlmcp-node --test tidy || exit 1
+shown cargo build --quiet --workspace --bin erlmcp-node --bin erlmcp-load --test tidy || exit 1
 
 start_in_idle_time 'cargo build --quiet --workspace --tests --bins'
 end_to_end alone
 finish_idle_work || exit 1
+
+end_to_end latency
 
 start_in_idle_time "ERLMCP_BIN=${built@Q} tests/e2e/run.sh model && cargo test --quiet --workspace --doc"
 end_to_end stress parallel
@@ -76,7 +78,7 @@ count $? "^test result:|$totals"
 if cargo nextest --version >/dev/null 2>&1; then
     # Most tests wait for something.
     shown cargo nextest run --workspace --no-fail-fast --status-level fail --final-status-level fail \
-        --test-threads $((3 * $(nproc)))
+        --test-threads $((4 * $(nproc)))
     count $? '^ *Summary '
 else
     shown cargo test --workspace --all-targets --no-fail-fast

@@ -278,6 +278,7 @@ fn project_files(folder: &Path, found: &mut Vec<PathBuf>) {
         let is_hidden = name.starts_with('.') && name != ".ci";
         let is_output = ["target", "node_modules", "__pycache__", "venv"].contains(&name.as_str())
             || is_top && ["data", "logs"].contains(&name.as_str())
+            || name.ends_with("proptest-regressions")
             || !is_top && name == "Cargo.lock";
         if is_hidden || is_output {
             continue;

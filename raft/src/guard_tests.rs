@@ -289,7 +289,8 @@ async fn ended_by(at_apply: fn() -> io::Error) -> Fatal {
     fatal
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+/// On one thread the end of the state machine is always noticed before the core has its error.
+#[tokio::test]
 async fn an_error_of_the_state_machine_ends_the_replica_with_its_reason() {
     let fatal = ended_by(|| io::Error::other("as the test wished")).await;
     assert!(matches!(&fatal, Fatal::Core(text) if text.contains("as the test wished")), "{fatal}");

@@ -208,7 +208,15 @@ fn plain_length(bytes: &[u8]) -> usize {
 fn long_plain_length(rest: &[u8]) -> usize {
     let rest = &rest[..memchr::memchr2(b'"', b'\\', rest).unwrap_or(rest.len())];
     // The compiler turns the search for the least byte into vector instructions.
-    match rest.iter().copied().fold(u8::MAX, u8::min) {
+    // With an iterator it would take five times as long in the unoptimised builds of tests.
+    let (mut least, mut at) = (u8::MAX, 0);
+    while at < rest.len() {
+        if rest[at] < least {
+            least = rest[at];
+        }
+        at += 1;
+    }
+    match least {
         0x20.. => rest.len(),
         _ => rest.iter().take_while(|byte| **byte >= 0x20).count(),
     }

@@ -295,3 +295,29 @@ async fn sample(source: Arc<StatusSource>, stop: CancellationToken) {
         }
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::cli::OpenFiles;
+    use crate::config::{Config, Sources};
+
+    #[tokio::test(flavor = "multi_thread")]
+    async fn a_member_serves_messages_before_the_task_of_its_share_has_run() {
+        let (dir, sources) = (tempfile::tempdir().unwrap(), Sources::default());
+        let config = Config { node_dir: dir.path().into(), ..Config::load(1, &sources).unwrap() };
+        let launch = Launch { config, sources, open_files: OpenFiles::read(), join: None };
+        let secret = ClusterSecret::open(&dir.path().join("secret"), true).unwrap();
+        let (identity, _) = Identity::init(dir.path(), 1, true, &secret).unwrap();
+        let port = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
+        let options = options::replica(&launch, identity, secret, port, Default::default());
+        let replica = Replica::start(options).await.unwrap();
+        replica.view().wait_for(|view| !view.ledger.members().is_empty()).await.unwrap();
+
+        let never_run = Builder::new_current_thread().build().unwrap();
+        let (gate, _share) = keep_share(&launch, &replica, 10, never_run.handle());
+        never_run.shutdown_background();
+        assert_eq!(SharedBudget::of_upstream(&gate, "without a budget").take(), Ok(()));
+        replica.stop_at_once().await.unwrap();
+    }
+}

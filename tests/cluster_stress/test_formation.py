@@ -2,10 +2,8 @@
 
 import json
 
-import pytest
 from node import request, wait_for
 
-pytestmark = pytest.mark.alone
 # The pages for programs, see docs/operations.md.
 PAGES = ["status", "members", "connections", "throughput", "latency", "quota"]
 

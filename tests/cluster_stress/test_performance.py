@@ -1,9 +1,7 @@
 """The cluster answers every request: for minutes, as fast as it can, and quickly at a steady rate."""
 
-import pytest
 from stress import FULL
 
-pytestmark = pytest.mark.alone
 ALL_ANSWERED = ["--expect", "lost=0", "--expect", "faults=0"]
 
 

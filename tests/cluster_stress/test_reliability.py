@@ -4,11 +4,8 @@ import os
 import signal
 import time
 
-import pytest
 from node import wait_for
 from stress import FULL
-
-pytestmark = pytest.mark.alone
 
 
 def test_a_dead_node_is_noticed_within_five_seconds(whole, row):

@@ -2,8 +2,6 @@
 
 import pytest
 
-pytestmark = pytest.mark.alone
-
 
 def held(cluster, row, wanted, small, nodes=None):
     size, why = cluster.size(wanted, small, nodes and len(nodes))

@@ -8,17 +8,16 @@ from node import BINARY, Cluster, Node, running
 
 # The longest files start first, so that all workers end at about the same time.
 FIRST = ["docker", "load", "half_broken", "conformance", "faults", "session_state", "rolling_restart", "sdk", "quick_start", "removal"]
-# These measure milliseconds. By their turn scripts/test.sh has done most of its building.
-LAST = ["rates", "hostile"]
 
 
 def pytest_collection_modifyitems(items):
-    order = {f"test_{name}": place for place, name in enumerate([*FIRST, "", *LAST])}
+    order = {f"test_{name}": place for place, name in enumerate(FIRST)}
     items.sort(key=lambda item: order.get(item.path.stem, len(FIRST)))
 
 
 def pytest_configure(config):
     config.addinivalue_line("markers", "alone: measures time, so no other test runs beside it")
+    config.addinivalue_line("markers", "latency: compares milliseconds, so not even work of the lowest priority runs beside it")
     config.addinivalue_line("markers", "computes: keeps all processors busy for minutes, so it gets only the time that others leave")
 
 

@@ -1,8 +1,7 @@
 #!/usr/bin/env bash
 # The end-to-end tests: builds the binaries, makes a Python environment under target/, runs pytest.
 #   tests/e2e/run.sh                            all groups
-#   tests/e2e/run.sh GROUP...                   alone: those that measure time; stress; parallel: three files at once;
-#                                               model: the search and the simulation of the limit
+#   tests/e2e/run.sh GROUP...                   alone, latency, stress, parallel, model; see docs/testing.md
 #   tests/e2e/run.sh tests/e2e/test_limit.py    pytest with these arguments, one test after another
 #   tests/e2e/run.sh --install                  only makes the Python environment and fetches Prometheus
 # ERLMCP_BIN names another binary to test.
@@ -43,12 +42,13 @@ out=$(mktemp)
 trap 'rm -f "$out"' EXIT
 code=0
 run() { "$venv/bin/python" -m pytest -p no:cacheprovider "$@" 2>&1 | tee -a "$out" || code=$?; }
-(($#)) || set -- alone stress parallel model
+(($#)) || set -- alone latency stress parallel model
 while (($#)); do
     case $1 in
-        alone) run -s --durations=15 -m alone tests/e2e ;;
+        alone) run -s --durations=15 -m "alone and not latency" tests/e2e ;;
+        latency) run -s --durations=5 -m latency tests/e2e ;;
         stress) run -s --durations=5 tests/cluster_stress ;;
-        parallel) run -n 3 --dist loadfile --no-loadscope-reorder --durations=15 -m "not alone and not computes" tests/e2e ;;
+        parallel) run -n 3 --dist loadfile --no-loadscope-reorder --durations=15 -m "not (alone or latency or computes)" tests/e2e ;;
         model) run --durations=2 tests/e2e/test_quota_model.py ;;
         *)
             run -s --durations=5 "$@"

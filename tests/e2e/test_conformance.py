@@ -96,6 +96,7 @@ def fixture_server(*words):
     process.wait()
 
 
+@pytest.mark.skipif("ERLMCP_FIXTURE_ALONE" not in os.environ, reason="ERLMCP_FIXTURE_ALONE=1 shows whether a failure is the fixture's")
 @pytest.mark.parametrize("name", SUITES)
 def test_the_fixture_server_conforms(fixture_url, name, tmp_path):
     expect_all(name, fixture_url, tmp_path / "out")

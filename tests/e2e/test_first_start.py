@@ -1,12 +1,10 @@
 """`start --init` in a container: always the same arguments, with a volume that may be empty."""
 
 import json
-import os
 import subprocess
-from pathlib import Path
 
 import pytest
-from node import call_tool, request, wait_for
+from node import request
 
 
 def cluster_id(node):
@@ -27,30 +25,6 @@ def test_an_empty_directory_becomes_a_node_that_keeps_its_identity(new_node, tmp
     assert "every user" not in node.log_text(), "what we make is for its owner only"
     done = node.run("drain", "--id", "1")
     assert done.returncode == 0, done.stderr
-
-
-def slow_down_consensus(pid):
-    """Lets the threads of Raft and quota run only while all others wait. False if they do not exist yet."""
-    threads = {int(task.name): (task / "comm").read_text().strip() for task in Path(f"/proc/{pid}/task").iterdir()}
-    for thread, name in threads.items():
-        os.sched_setaffinity(thread, {min(os.sched_getaffinity(0))})
-        if name == "control":
-            os.sched_setscheduler(thread, os.SCHED_IDLE, os.sched_param(0))
-    return list(threads.values()).count("control") >= 2
-
-
-@pytest.mark.alone
-def test_a_call_that_waits_at_the_port_of_a_restarting_node_is_served(new_node):
-    node = new_node().start("--init").wait_ready()
-    kept = node.directory / "data" / "cluster1" / "share.json"
-    wait_for("the node has saved what it may serve at once", lambda: json.loads(kept.read_text())["kept"])
-    for _ in range(10):
-        node.process.kill()
-        node.process.wait()
-        node.start()
-        wait_for("its threads", lambda: slow_down_consensus(node.process.pid), every=0.002)
-        # Repeated only while the port is closed: a refused call fails the test.
-        wait_for("a result", lambda: call_tool(node.url, "echo", {"text": "x"}), every=0.002)
 
 
 def test_the_first_node_of_a_cluster_with_an_empty_volume_forms_no_second_cluster(new_node, tmp_path):

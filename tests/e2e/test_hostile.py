@@ -1,6 +1,6 @@
 """One hostile client at 127.0.0.2 must not affect another client at 127.0.0.1, and the node must free its resources afterwards.
 
-Each attack of `hostile.py` runs for 2 s, and up to twice more if the p99 latency is too high; `ERLMCP_HOSTILE_S=30` sets another time, `-k`
+The attacks of `hostile.py` run for 2 s, most in pairs, and up to twice more if the p99 latency is too high; `ERLMCP_HOSTILE_S=30` sets another time, `-k`
 selects attacks. Memory, open files and child processes are read from the kernel. The p99 latency of the other client may be at most
 25 ms, or twice as high as beside as many harmless calls.
 """
@@ -13,6 +13,7 @@ import subprocess
 import sys
 import threading
 import time
+from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 
 import pytest
@@ -20,7 +21,7 @@ import pytest
 import hostile
 from node import ROOT, Node, request, wait_for
 
-pytestmark = pytest.mark.alone
+pytestmark = pytest.mark.latency
 
 SECONDS = float(os.environ.get("ERLMCP_HOSTILE_S", "2"))
 HONEST_RATE = 100
@@ -36,6 +37,12 @@ RATES = {
     "large_calls": 15, "slow_head": 300, "slow_body": 300, "slow_read": 300, "idle_after_livez": 300, "admin_body": 300,
     "long_bodies": 30,
 }
+# Attacks that run together; neither takes the effect of the other away. The last two need much processor time.
+TOGETHER = [
+    ("big_initialize", "slow_calls"), ("full_initialize", "short_bodies"), ("big_subscribe", "slow_body"), ("notifications", "long_bodies"),
+    ("get_streams", "admin_body"), ("sessions", "slow_read"), ("idle_after_livez", "slow_head"), ("children",), ("large_calls",),
+]
+assert sorted(sum(TOGETHER, ())) == sorted(each.__name__ for each in hostile.ATTACKS)
 STDIO = ROOT / "tests" / "upstream" / "fake_stdio.py"
 
 
@@ -226,25 +233,26 @@ def p99_beside_harmless(place, rate):
     return P99_BESIDE[rate]
 
 
-@pytest.mark.parametrize("name", [each.__name__ for each in hostile.ATTACKS])
-def test_another_client_is_not_affected_by(name, place, before):
+@pytest.mark.parametrize("names", TOGETHER, ids="-".join)
+def test_another_client_is_not_affected_by(names, place, before):
     node, honest, observed = place
-    rate, failures, rss, files = rate_of(name), [], 0, 0
+    rates, failures, rss, files = [rate_of(name) for name in names], [], 0, 0
     for _ in range(ROUNDS):
         honest.take()
         observed.take()
-        done = attack(name, node.base, rate)
+        with ThreadPoolExecutor() as threads:
+            done = list(threads.map(lambda name, rate: attack(name, node.base, rate), names, rates))
         failed, p99 = honest.take()
         most = observed.take()
         failures, rss, files = failures + failed, max(rss, most[0]), max(files, most[1])
         print(
-            f"\n{name}: {done['done']} requests, answers {json.dumps(done['answers'])}; honest: {len(failures)} failures, "
+            f"\n{json.dumps(done)}; honest: {len(failures)} failures, "
             f"p99 {p99:.1f} ms; RSS +{(rss - before[0]) >> 20} MB, files +{files - before[1]}"
         )
         # A thousand connections that close at once delay calls: the next attack is measured after that.
         wait_for("the attacker's connections are closed", lambda: not connections_of_attacker(node.base), seconds=20)
         # The machine may have been busy with something else for a moment. What an attack does, it does each time.
-        is_quick = p99 <= P99_MS_MIN or p99 <= 2 * p99_beside_harmless(place, rate)
+        is_quick = p99 <= P99_MS_MIN or p99 <= 2 * p99_beside_harmless(place, max(rates))
         if is_quick:
             break
     assert not failures, failures[:3]

@@ -101,6 +101,7 @@ def limited(new_node, tmp_path):
     return make
 
 
+@pytest.mark.latency
 def test_a_client_that_floods_does_not_slow_down_another(limited):
     node = limited("block_after_violations = 0")
     port = node.base
