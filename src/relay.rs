@@ -3,15 +3,13 @@
 use std::net::IpAddr;
 use std::time::Duration;
 
-use bytes::Bytes;
-use erlmcp_raft::{PeerChannel, PeerError, PeerReply, PeerRoutes, ReplicaHandle};
-use futures_util::FutureExt as _;
-use futures_util::future::BoxFuture;
+use erlmcp_raft::{PeerChannel, PeerError, ReplicaHandle, to_body};
 use serde::{Deserialize, Serialize};
 
 use crate::mcp::{CallResult, RawJson, Request, RequestStates, RpcError};
 
-const PATH: &str = "/peer/v1/calls";
+/// Path of these requests at the peer port.
+pub const PATH: &str = "/peer/v1/calls";
 
 /// A client's request on its way to another node.
 #[derive(Debug, Serialize, Deserialize)]
@@ -61,8 +59,7 @@ impl Relay {
     /// -32602 if the node is lost, and the call with it; -32603 if it refuses or cannot be understood.
     pub async fn send(&self, node: u64, request: &RelayedRequest) -> Result<RelayedAnswer, RpcError> {
         let target = self.replica.target(node).ok_or_else(RequestStates::refusal)?;
-        let (client, body) = (self.replica.peer_client(), serde_json::to_vec(request).unwrap_or_default());
-        let body = Bytes::from(body);
+        let (client, body) = (&self.replica.client, to_body(request));
         let send = || client.post(&target, PeerChannel::Relay, PATH, body.clone(), self.longest);
         let mut sent = send().await;
         if matches!(sent, Err(PeerError::Lost { .. })) {
@@ -76,25 +73,4 @@ impl Relay {
         })?;
         serde_json::from_slice(&answer).map_err(|error| broken(error.to_string()))
     }
-}
-
-/// `routes` with the one on which such requests of other nodes arrive. They have at most `bytes_max`.
-pub fn routes(
-    routes: PeerRoutes,
-    bytes_max: usize,
-    answer: impl Fn(RelayedRequest) -> BoxFuture<'static, RelayedAnswer> + Clone + Send + Sync + 'static,
-) -> PeerRoutes {
-    routes.post(PATH, bytes_max, move |request| {
-        let relayed = serde_json::from_slice(&request.body).map(&answer);
-        async move {
-            match relayed {
-                Ok(answer) => PeerReply::json(&answer.await),
-                Err(error) => {
-                    let why = error.to_string();
-                    PeerReply::refuse(http::StatusCode::BAD_REQUEST, "unreadable", &why)
-                }
-            }
-        }
-        .boxed()
-    })
 }

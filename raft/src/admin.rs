@@ -1,5 +1,6 @@
 //! Requests of an operator: hand over the leadership, remove a node, drain a node. From any node.
 
+use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -10,10 +11,10 @@ use serde::{Deserialize, Serialize};
 
 use crate::core::{Core, Fatal};
 use crate::error::{AdminError, ProposeError};
-use crate::membership::{is_alive, silent_majority};
-use crate::peer_error::PeerError;
-use crate::peer_server::{PeerReply, PeerRequest};
-use crate::reconciler::{gather, lag, silent_for};
+use crate::membership::{is_alive, silent_majority, successor};
+use crate::peer_error::{PeerError, PeerRefusal};
+use crate::peer_server::{PeerReply, PeerRequest, to_body};
+use crate::reconciler::{gather, silent_for};
 use crate::types::Metrics;
 use crate::way::Way;
 
@@ -65,20 +66,19 @@ impl Core {
     pub(crate) async fn wait(&self, time: Duration, is_so: impl Fn(&Metrics) -> bool) -> bool {
         let mut metrics = self.raft.metrics();
         let arrival = async {
-            loop {
-                if is_so(&self.metrics()) {
-                    return true;
-                }
-                if metrics.changed().await.is_err() {
-                    return false;
-                }
+            while !is_so(&self.metrics()) {
+                metrics.changed().await.ok()?;
             }
+            Some(())
         };
-        tokio::time::timeout(time, arrival).await.unwrap_or(false)
+        tokio::time::timeout(time, arrival).await == Ok(Some(()))
     }
 
     /// Hands the leadership to `to`, or to the best placed voter. Returns the new leader.
-    pub(crate) async fn transfer_leader(&self, to: Option<NodeId>) -> Result<NodeId, AdminError> {
+    ///
+    /// # Errors
+    /// [`AdminError`].
+    pub async fn transfer_leader(&self, to: Option<NodeId>) -> Result<NodeId, AdminError> {
         if !self.wait(LEADER_TIME, |metrics| metrics.current_leader.is_some()).await {
             return Err(ProposeError::NoLeader { waited: LEADER_TIME }.into());
         }
@@ -86,9 +86,7 @@ impl Core {
         let new_leader = match self.way().await {
             Some(Way::Here) => return self.transfer_here(to).await,
             Some(way) => {
-                let body = serde_json::to_vec(&LeadRequest { to }).unwrap_or_default();
-                let asked = self.post_along(&way, LEAD, Bytes::from(body), time).await;
-                self.read_lead(asked, to)?
+                self.read_lead(self.post_along(&way, LEAD, to_body(&LeadRequest { to }), time).await, to)?
             }
             None => return Err(ProposeError::NoLeader { waited: LEADER_TIME }.into()),
         };
@@ -97,19 +95,14 @@ impl Core {
     }
 
     fn read_lead(&self, answer: Result<Bytes, PeerError>, to: Option<NodeId>) -> Result<NodeId, AdminError> {
-        let error = match answer {
-            Ok(body) => match serde_json::from_slice::<LeadReply>(&body) {
-                Ok(reply) => return Ok(reply.leader),
-                Err(_) => return Err(ProposeError::Unknown { waited: self.timing.operate }.into()),
-            },
-            Err(error) => error,
-        };
-        match (error.code(), to) {
-            (Some("not_a_voter"), Some(node)) => Err(AdminError::NotAVoter { node, voters: self.voters() }),
-            (Some("no_successor"), _) => Err(AdminError::NoSuccessor),
-            (Some("not_yet"), _) => Err(self.not_yet("handing over the leadership")),
-            _ => Err(ProposeError::Peer(error).into()),
-        }
+        let body = answer.map_err(|error| match (error.code(), to) {
+            (Some("not_a_voter"), Some(node)) => AdminError::NotAVoter { node, voters: self.voters() },
+            (Some("no_successor"), _) => AdminError::NoSuccessor,
+            (Some("not_yet"), _) => self.not_yet("handing over the leadership"),
+            _ => ProposeError::Peer(error).into(),
+        })?;
+        let unknown = |_| ProposeError::Unknown { waited: self.timing.operate };
+        Ok(serde_json::from_slice::<LeadReply>(&body).map_err(unknown)?.leader)
     }
 
     /// The part of [`transfer_leader`] that runs on the leader.
@@ -152,12 +145,7 @@ impl Core {
 
     /// The voter that is best placed to take over, by what this leader knows.
     fn best_successor(&self, metrics: &Metrics) -> Option<NodeId> {
-        let view = self.view();
-        let is_draining = |node| view.ledger.members().get(&node).is_none_or(|member| member.draining);
-        let others = self.voters().into_iter().filter(|node| *node != self.id() && !is_draining(*node));
-        let healthy =
-            others.filter(|node| silent_for(metrics, *node).is_some_and(|time| time < self.timing.silence()));
-        healthy.filter_map(|node| Some((lag(metrics, node)?, node))).min().map(|(_, node)| node)
+        successor(&gather(self, metrics, false), &self.voters().into_iter().collect())
     }
 
     /// Resolves when no other voter has answered this leader for four heartbeats, as when all nodes are
@@ -182,7 +170,15 @@ impl Core {
     }
 
     /// Takes `node` out of the group and waits until no log entry is sent to it any more.
-    pub(crate) async fn remove(&self, node: NodeId, dead: bool, now: bool) -> Result<(), AdminError> {
+    ///
+    /// The node must be drained, or `dead` must be set: the operator confirms that it will never return with
+    /// its data. With `now` the operator also confirms that the node is not running, so its share is freed at
+    /// once. If the node is running after all, the limit is broken.
+    ///
+    /// # Errors
+    /// [`AdminError::NotYet`] if the removal was recorded but the voters could not be changed in time; the
+    /// leader continues.
+    pub async fn remove(&self, node: NodeId, dead: bool, now: bool) -> Result<(), AdminError> {
         if let Some(SilentMajority { voters, silent }) = self.ask_removable(node).await {
             return Err(AdminError::NoMajority { voters, silent });
         }
@@ -191,8 +187,7 @@ impl Core {
         let is_drained = self.view().ledger.members().get(&node).is_some_and(|member| member.draining);
         let mut tries = if is_drained { self.timing.operate.as_millis() / AGAIN_TIME.as_millis() } else { 0 };
         loop {
-            let receipt = self.propose(command.clone(), self.timing.propose).await?.receipt;
-            match receipt.into_result() {
+            match self.propose(command.clone()).await?.into_result() {
                 // Soon after it was drained, a node that runs reports that it keeps nothing any more.
                 Err(Reason::ShareHeld { .. }) if tries > 0 => tries -= 1,
                 done => break done?,
@@ -205,11 +200,9 @@ impl Core {
             config.get_joint_config().len() == 1
                 && (still.is_none() || known.is_some_and(|was| still != Some(was)))
         };
-        let mut fatal = self.fatal.subscribe();
-        let removed = fatal.wait_for(|cause| matches!(cause, Some(Fatal::Removed(gone)) if *gone == node));
         let is_done = tokio::select! {
             is_gone = self.wait(self.timing.operate, is_gone) => is_gone,
-            removed = removed => removed.is_ok(),
+            Fatal::Removed(_) = self.fatal(), if node == self.id() => true,
         };
         if is_done { Ok(()) } else { Err(self.not_yet(&format!("removing node {node}"))) }
     }
@@ -221,7 +214,7 @@ impl Core {
         if let Way::Here = way {
             return self.silent_majority(node).await;
         }
-        let body = Bytes::from(serde_json::to_vec(&RemovableRequest { node }).ok()?);
+        let body = to_body(&RemovableRequest { node });
         let time = self.timing.silence() * 2;
         let answer = self.post_along(&way, REMOVABLE, body, time).await.ok()?;
         serde_json::from_slice::<RemovableReply>(&answer).ok()?.silent_majority
@@ -242,28 +235,26 @@ impl Core {
         Some(SilentMajority { voters: voters.into_iter().collect(), silent })
     }
 
-    /// Sets or clears the drain flag of `node`.
-    pub(crate) async fn set_draining(&self, node: NodeId, draining: bool) -> Result<(), AdminError> {
-        let written = self.propose(Command::SetDraining { node, draining }, self.timing.propose).await?;
-        Ok(written.receipt.into_result()?)
+    /// Drains `node`, or ends that. A draining leader hands over; a draining learner gets no vote.
+    ///
+    /// # Errors
+    /// [`AdminError`].
+    pub async fn set_draining(&self, node: NodeId, draining: bool) -> Result<(), AdminError> {
+        Ok(self.propose(Command::SetDraining { node, draining }).await?.into_result()?)
     }
 
-    pub(crate) async fn serve_removable(&self, request: PeerRequest) -> PeerReply {
-        let Ok(RemovableRequest { node }) = serde_json::from_slice(&request.body) else {
-            return PeerReply::refuse(StatusCode::BAD_REQUEST, "unreadable", "not a question about a node");
-        };
-        PeerReply::json(&RemovableReply { silent_majority: self.silent_majority(node).await })
+    pub(crate) async fn serve_removable(self: Arc<Self>, request: PeerRequest) -> PeerReply {
+        let RemovableRequest { node } = request.read()?;
+        Ok(to_body(&RemovableReply { silent_majority: self.silent_majority(node).await }))
     }
 
-    pub(crate) async fn serve_lead(&self, request: PeerRequest) -> PeerReply {
-        let Ok(LeadRequest { to }) = serde_json::from_slice(&request.body) else {
-            return PeerReply::refuse(StatusCode::BAD_REQUEST, "unreadable", "not a request to lead");
-        };
+    pub(crate) async fn serve_lead(self: Arc<Self>, request: PeerRequest) -> PeerReply {
+        let LeadRequest { to } = request.read()?;
         if !self.is_leader() {
-            return self.refuse_not_leader();
+            return Err(self.refuse_not_leader());
         }
         match self.transfer_here(to).await {
-            Ok(leader) => PeerReply::json(&LeadReply { leader }),
+            Ok(leader) => Ok(to_body(&LeadReply { leader })),
             Err(error) => {
                 let code = match &error {
                     AdminError::NotAVoter { .. } => "not_a_voter",
@@ -271,7 +262,7 @@ impl Core {
                     AdminError::NotYet { .. } => "not_yet",
                     _ => "stopping",
                 };
-                PeerReply::refuse(StatusCode::CONFLICT, code, &error.to_string())
+                Err(PeerRefusal::new(StatusCode::CONFLICT, code, error))
             }
         }
     }

@@ -6,6 +6,8 @@
 use erlmcp_ledger::Receipt;
 use serde::{Deserialize, Serialize};
 
+use crate::error::ProposeError;
+
 /// A receipt with the log index of its command.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Committed {
@@ -15,26 +17,5 @@ pub struct Committed {
     pub receipt: Receipt,
 }
 
-/// Result of one attempt on this node.
-#[derive(Clone)]
-pub(crate) enum Attempt {
-    Committed(Committed),
-    /// Not written.
-    NotLeader,
-    /// Written or not.
-    Unknown,
-    /// Not written: this node has ended.
-    Stopped,
-    /// Not written: a member does not read it.
-    TooNew {
-        /// The format that has the command.
-        version: u32,
-        /// The newest that every member reads.
-        reads: u32,
-    },
-    /// Not written.
-    TooLarge {
-        /// Its size; [`crate::COMMAND_BYTES_MAX`] are allowed.
-        bytes: usize,
-    },
-}
+/// Result of one attempt on this node. [`ProposeError::NoLeader`] means that this node does not lead.
+pub(crate) type Attempt = Result<Committed, ProposeError>;

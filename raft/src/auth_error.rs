@@ -3,6 +3,7 @@
 use hyper::StatusCode;
 
 use crate::node_tag::NodeTag;
+use crate::peer_error::PeerRefusal;
 
 /// Largest difference between a request's time and ours, in milliseconds.
 pub const WINDOW_MS: u64 = 30_000;
@@ -46,32 +47,18 @@ pub enum AuthError {
     Busy,
 }
 
-impl AuthError {
-    /// Code of the error in an answer.
-    #[must_use]
-    pub const fn code(&self) -> &'static str {
-        match self {
-            Self::Unsigned(_) => "unsigned",
-            Self::OtherCluster { .. } => "other_cluster",
-            Self::Misdirected { .. } => "misdirected",
-            Self::Stale(_) => "stale",
-            Self::WrongSecret => "wrong_secret",
-            Self::Tampered => "tampered",
-            Self::Replayed => "replayed",
-            Self::Busy => "busy",
-        }
-    }
-
-    /// The HTTP status for it.
-    #[must_use]
-    pub const fn status(&self) -> StatusCode {
-        match self {
-            Self::Unsigned(_) | Self::Stale(_) | Self::WrongSecret | Self::Tampered | Self::Replayed => {
-                StatusCode::UNAUTHORIZED
-            }
-            Self::OtherCluster { .. } => StatusCode::FORBIDDEN,
-            Self::Misdirected { .. } => StatusCode::MISDIRECTED_REQUEST,
-            Self::Busy => StatusCode::SERVICE_UNAVAILABLE,
-        }
+impl From<AuthError> for PeerRefusal {
+    fn from(error: AuthError) -> Self {
+        let (status, code) = match error {
+            AuthError::Unsigned(_) => (StatusCode::UNAUTHORIZED, "unsigned"),
+            AuthError::OtherCluster { .. } => (StatusCode::FORBIDDEN, "other_cluster"),
+            AuthError::Misdirected { .. } => (StatusCode::MISDIRECTED_REQUEST, "misdirected"),
+            AuthError::Stale(_) => (StatusCode::UNAUTHORIZED, "stale"),
+            AuthError::WrongSecret => (StatusCode::UNAUTHORIZED, "wrong_secret"),
+            AuthError::Tampered => (StatusCode::UNAUTHORIZED, "tampered"),
+            AuthError::Replayed => (StatusCode::UNAUTHORIZED, "replayed"),
+            AuthError::Busy => (StatusCode::SERVICE_UNAVAILABLE, "busy"),
+        };
+        Self::new(status, code, error)
     }
 }

@@ -36,7 +36,7 @@ impl PeerClock {
     /// Milliseconds since 1970, as of the start plus the time passed since.
     #[must_use]
     pub fn unix_ms(&self) -> u64 {
-        u64::try_from((self.unix_at_start + self.start.elapsed()).as_millis()).unwrap_or(u64::MAX)
+        millis(self.unix_at_start + self.start.elapsed())
     }
 
     /// The time passed since `uptime_ms` was the time.
@@ -48,6 +48,10 @@ impl PeerClock {
     /// Milliseconds since the start of the process's clock.
     #[must_use]
     pub fn uptime_ms(&self) -> u64 {
-        u64::try_from(self.start.elapsed().as_millis()).unwrap_or(u64::MAX)
+        millis(self.start.elapsed())
     }
+}
+
+pub(crate) fn millis(time: Duration) -> u64 {
+    u64::try_from(time.as_millis()).unwrap_or(u64::MAX)
 }

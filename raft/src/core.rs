@@ -6,20 +6,19 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 
-use erlmcp_ledger::{Budget, Incarnation, Limits, MemberClaim, NodeId};
+use erlmcp_ledger::{Budget, Limits, MemberClaim, NodeId};
 use erlmcp_quota::Notes;
 use erlmcp_storage::Store;
 use openraft::Instant as _;
 use openraft::async_runtime::WatchReceiver as _;
 use parking_lot::Mutex;
-use tokio::sync::watch;
+use tokio::sync::{SetOnce, watch};
 
 use crate::address_book::AddressBook;
 use crate::clock::PeerClock;
 use crate::identity::{Identity, IdentityKeeper};
 use crate::links::Links;
 use crate::majority::Majority;
-use crate::network::Answers;
 use crate::node_tag::NodeTag;
 use crate::peer_client::{PeerClient, Target};
 use crate::peer_error::LeaderHint;
@@ -75,11 +74,15 @@ pub enum Fatal {
     Removed(NodeId),
 }
 
+/// A running replica, for the parts of the node that use it but do not own it. After the replica has stopped,
+/// proposals fail and the view stays as it was.
+pub type ReplicaHandle = Arc<Core>;
+
 /// Parts that a running replica shares.
-pub(crate) struct Core {
+pub struct Core {
     pub(crate) me: NodeTag,
-    pub(crate) cluster_id: String,
-    pub(crate) founder: bool,
+    /// The identity at the start of this process. It has a new incarnation if the store was found damaged.
+    pub started_as: Identity,
     /// The log was empty at the start: the group may be in its first formation.
     pub(crate) began_empty: bool,
     pub(crate) claim: MemberClaim,
@@ -89,24 +92,24 @@ pub(crate) struct Core {
     /// Nodes are missing that never joined. Not after a restart, or after a member was removed.
     pub(crate) awaits_nodes: AtomicBool,
     pub(crate) join: Vec<String>,
-    /// Former incarnations that this one replaces.
-    pub(crate) lost: Vec<Incarnation>,
     pub(crate) timing: Timing,
     pub(crate) clock: PeerClock,
     pub(crate) raft: Raft,
     pub(crate) store: Store,
     pub(crate) identity: IdentityKeeper,
     pub(crate) view: watch::Receiver<Arc<View>>,
-    pub(crate) client: PeerClient,
+    /// Sends signed requests to other nodes.
+    pub client: PeerClient,
     pub(crate) book: AddressBook,
-    pub(crate) fatal: watch::Sender<Option<Fatal>>,
-    pub(crate) join_problem: watch::Sender<Option<String>>,
+    pub(crate) fatal: SetOnce<Fatal>,
+    /// Announces changes of the status.
+    pub(crate) changes: watch::Sender<()>,
+    pub(crate) join_problem: Mutex<Option<String>>,
     /// The warning was logged.
     pub(crate) join_warned: AtomicBool,
     /// Time of the last contact with a leader, in milliseconds of our clock; 0 is never.
     pub(crate) leader_heard_ms: AtomicU64,
     pub(crate) majority: Arc<Majority>,
-    pub(crate) answers: Answers,
     pub(crate) since: Mutex<Since>,
     pub(crate) renewals: RenewalQueue,
     /// When the last renewal of each share was applied here.
@@ -120,8 +123,31 @@ impl Core {
         self.raft.metrics().borrow_watched().clone()
     }
 
-    pub(crate) fn view(&self) -> Arc<View> {
+    /// The newest view of the ledger.
+    pub fn view(&self) -> Arc<View> {
         Arc::clone(&self.view.borrow())
+    }
+
+    /// The newest view of the ledger, and each later one.
+    pub fn views(&self) -> watch::Receiver<Arc<View>> {
+        self.view.clone()
+    }
+
+    /// Announces changes of the status; wait on it instead of sleeping.
+    pub fn status_changed(&self) -> watch::Receiver<()> {
+        self.changes.subscribe()
+    }
+
+    /// Milliseconds since this node applied the last renewal of each share, by node; for shares that were not
+    /// renewed since the start, the time since the start.
+    pub fn renewed_ago_ms(&self) -> BTreeMap<NodeId, u64> {
+        let now_ms = self.clock.uptime_ms();
+        self.notes.lock().iter().map(|(node, noted_ms)| (node, now_ms.saturating_sub(noted_ms))).collect()
+    }
+
+    /// Resolves when the replica cannot go on; the node must then end with an error.
+    pub async fn fatal(&self) -> Fatal {
+        self.fatal.wait().await.clone()
     }
 
     /// Whether the ledger contains `node` exactly as in `claim`.
@@ -129,7 +155,8 @@ impl Core {
         self.view().ledger.members().get(&node).is_some_and(|member| member.matches(claim))
     }
 
-    pub(crate) fn id(&self) -> NodeId {
+    /// The id of this node.
+    pub fn id(&self) -> NodeId {
         self.me.id
     }
 
@@ -139,7 +166,7 @@ impl Core {
 
     /// Links to the other nodes.
     pub(crate) fn links(&self) -> &Links {
-        self.client.auth().links()
+        &self.client.auth.links
     }
 
     /// Updates what is known of the majority from this node's own core.
@@ -174,13 +201,8 @@ impl Core {
 
     /// Ends the replica's life; the first cause stays.
     pub(crate) fn fail(&self, cause: Fatal) {
-        self.fatal.send_if_modified(|known| {
-            let is_first = known.is_none();
-            if is_first {
-                *known = Some(cause);
-            }
-            is_first
-        });
+        let _ = self.fatal.set(cause);
+        self.changes.send_replace(());
     }
 
     /// The cluster reported that this node is no longer a member.
@@ -199,10 +221,6 @@ impl Core {
     pub(crate) fn leader_silent_ms(&self) -> Option<u64> {
         let heard = self.leader_heard_ms.load(Ordering::Relaxed);
         (heard > 0).then(|| self.clock.uptime_ms().saturating_sub(heard))
-    }
-
-    pub(crate) fn is_returning(&self) -> bool {
-        self.identity.has_voted()
     }
 }
 

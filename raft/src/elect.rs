@@ -7,27 +7,15 @@
 //! predecessor was committed earlier.
 
 use std::sync::Arc;
-
-use openraft::async_runtime::WatchReceiver as _;
-use tokio_util::sync::CancellationToken;
+use std::time::Duration;
 
 use crate::core::Core;
 use crate::types::Metrics;
 
 /// Enables elections when it may, then ends.
-pub(crate) async fn run(core: Arc<Core>, closing: CancellationToken) {
-    let mut metrics = core.raft.metrics();
-    let known = async {
-        while !names_this_life(&core, &core.metrics()) {
-            if metrics.changed().await.is_err() {
-                return;
-            }
-        }
+pub(crate) async fn run(core: Arc<Core>) {
+    if core.wait(Duration::MAX, |metrics| names_this_life(&core, metrics)).await {
         core.raft.runtime_config().elect(true);
-    };
-    tokio::select! {
-        () = closing.cancelled() => {}
-        () = known => {}
     }
 }
 
@@ -39,7 +27,6 @@ fn names_this_life(core: &Core, metrics: &Metrics) -> bool {
 #[cfg(test)]
 mod tests {
     use std::collections::{BTreeMap, BTreeSet};
-    use std::time::Duration;
 
     use erlmcp_ledger::Incarnation;
     use openraft::EntryPayload;
@@ -92,7 +79,7 @@ mod tests {
         assert!(answer.is_success());
         // A node that is alone does not wait for an election timeout, so half a second is enough.
         let elected = |metrics: &Metrics| metrics.current_leader == Some(1);
-        let is_elected = replica.handle().core.wait(Duration::from_millis(500), elected).await;
+        let is_elected = replica.wait(Duration::from_millis(500), elected).await;
         replica.stop_at_once().await.unwrap();
         is_elected
     }

@@ -3,6 +3,7 @@
 //! Each error names the action and the thing concerned. Errors are logged by the code that handles them.
 
 use crate::peer_error::PeerError;
+use crate::types::COMMAND_BYTES_MAX;
 use std::path::PathBuf;
 use std::time::Duration;
 
@@ -20,9 +21,6 @@ pub enum RaftError {
         /// Reason.
         problem: String,
     },
-    /// The operating system gives no random numbers.
-    #[error("the operating system returned no random numbers")]
-    Random,
     /// The identity file.
     #[error("identity {}: {problem}", path.display())]
     Identity {
@@ -81,7 +79,7 @@ pub enum RaftError {
 }
 
 /// Why a command has no receipt.
-#[derive(Debug, thiserror::Error)]
+#[derive(Debug, Clone, thiserror::Error)]
 pub enum ProposeError {
     /// Not proposed: no leader was found in time. Safe to repeat.
     #[error("no leader within {} ms; nothing was changed", waited.as_millis())]
@@ -97,12 +95,10 @@ pub enum ProposeError {
         waited: Duration,
     },
     /// The command is larger than a log entry may be.
-    #[error("the command has {bytes} bytes; at most {max} fit into a log entry")]
+    #[error("the command has {bytes} bytes; at most {COMMAND_BYTES_MAX} fit into a log entry")]
     TooLarge {
         /// Its size.
         bytes: usize,
-        /// The bound.
-        max: usize,
     },
     /// A member of an older release does not read the command, and would refuse every entry after it.
     #[error(

@@ -16,9 +16,8 @@ use openraft::{EntryPayload, RaftLogReader as _, RaftSnapshotBuilder as _, Serve
 use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
 
-use crate::attempt::Attempt;
 use crate::core::Fatal;
-use crate::error::RaftError;
+use crate::error::{ProposeError, RaftError};
 use crate::identity::{Identity, IdentityKeeper};
 use crate::log_store::LogStore;
 use crate::replica::Replica;
@@ -251,7 +250,7 @@ async fn start_lonely(dir: &Path) -> Result<Replica, RaftError> {
 /// A cluster of one node, which leads.
 async fn lonely(dir: &Path) -> Replica {
     let replica = start_lonely(dir).await.unwrap();
-    let mut view = replica.view();
+    let mut view = replica.views();
     let founded = view.wait_for(|view| !view.ledger.members().is_empty());
     tokio::time::timeout(PATIENCE, founded).await.unwrap().unwrap();
     replica
@@ -273,7 +272,7 @@ async fn a_state_that_ends_before_the_start_of_the_log_is_refused() {
 async fn ended_by(at_apply: fn() -> io::Error) -> Fatal {
     let dir = tempfile::tempdir().unwrap();
     let replica = lonely(dir.path()).await;
-    let set = replica.core.raft.with_state_machine(move |machine| {
+    let set = replica.raft.with_state_machine(move |machine| {
         machine.at_apply = Some(at_apply);
         futures_util::future::ready(()).boxed()
     });
@@ -306,17 +305,20 @@ async fn a_panic_of_the_state_machine_ends_the_replica() {
 async fn a_command_in_the_log_of_a_core_that_ends_may_have_been_written() {
     let dir = tempfile::tempdir().unwrap();
     let replica = lonely(dir.path()).await;
-    let set = replica.core.raft.with_state_machine(|machine| {
+    let set = replica.raft.with_state_machine(|machine| {
         machine.at_apply = Some(|| io::Error::other("as the test wished"));
         futures_util::future::ready(()).boxed()
     });
     set.await.unwrap();
     let command = Command::SetLimit { tenant: None, connections: Some(7) };
-    let attempt = replica.core.propose_here(command.clone(), PATIENCE).await;
-    assert!(matches!(attempt, Attempt::Unknown), "said not to be written, and it is in the log");
+    let attempt = replica.propose_here(command.clone(), PATIENCE).await;
+    assert!(
+        matches!(attempt, Err(ProposeError::Unknown { .. })),
+        "said not to be written, and it is in the log"
+    );
     tokio::time::timeout(SOON, replica.fatal()).await.unwrap();
-    let attempt = replica.core.propose_here(command, PATIENCE).await;
-    assert!(matches!(attempt, Attempt::Stopped));
+    let attempt = replica.propose_here(command, PATIENCE).await;
+    assert!(matches!(attempt, Err(ProposeError::Stopped)));
     replica.stop_at_once().await.ok();
 }
 
@@ -324,9 +326,9 @@ async fn a_command_in_the_log_of_a_core_that_ends_may_have_been_written() {
 async fn a_core_that_has_ended_is_reported_as_failed() {
     let dir = tempfile::tempdir().unwrap();
     let replica = lonely(dir.path()).await;
-    let mut metrics = replica.core.metrics();
-    assert_eq!(replica.core.role(&metrics), Role::Leader);
+    let mut metrics = replica.metrics();
+    assert_eq!(replica.role(&metrics), Role::Leader);
     metrics.state = ServerState::Shutdown;
-    assert_eq!(replica.core.role(&metrics), Role::Failed);
+    assert_eq!(replica.role(&metrics), Role::Failed);
     replica.stop_at_once().await.unwrap();
 }

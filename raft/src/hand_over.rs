@@ -9,7 +9,6 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use erlmcp_storage::StoreHealth;
-use tokio_util::sync::CancellationToken;
 
 use crate::core::Core;
 use crate::reconciler::silent_for;
@@ -48,34 +47,31 @@ impl fmt::Display for Obstacle {
     }
 }
 
-/// Runs until `closing`.
-pub(crate) async fn run(core: Arc<Core>, closing: CancellationToken) {
-    let look = async {
-        let mut leads_since_ms = None;
-        let mut next_ms = 0;
-        loop {
-            tokio::time::sleep(LOOK_PAUSE).await;
-            let now_ms = core.clock.uptime_ms();
-            // A core that waits for its disk does not notice that another node leads.
-            if !core.word_of_leader().1 {
-                leads_since_ms = None;
-                continue;
-            }
-            let led_ms = now_ms - *leads_since_ms.get_or_insert(now_ms);
-            let Some(obstacle) = core.obstacle(now_ms, led_ms).filter(|_| now_ms >= next_ms) else {
-                continue;
-            };
-            next_ms = now_ms + PAUSE_MS;
-            let _ = tokio::time::timeout(ATTEMPT_TIME, core.transfer_here(None)).await;
-            match core.ask_who_leads().await.filter(|leader| leader.id != core.id()) {
-                Some(leader) => {
-                    tracing::warn!(leader = leader.id, %obstacle, "another node leads now");
-                }
-                None => tracing::warn!(%obstacle, "this node should not lead, but no other takes over"),
-            }
+/// Runs until the replica stops.
+pub(crate) async fn run(core: Arc<Core>) {
+    let mut leads_since_ms = None;
+    let mut next_ms = 0;
+    loop {
+        tokio::time::sleep(LOOK_PAUSE).await;
+        let now_ms = core.clock.uptime_ms();
+        // A core that waits for its disk does not notice that another node leads.
+        if !core.word_of_leader().1 {
+            leads_since_ms = None;
+            continue;
         }
-    };
-    closing.run_until_cancelled(look).await;
+        let led_ms = now_ms - *leads_since_ms.get_or_insert(now_ms);
+        let Some(obstacle) = core.obstacle(now_ms, led_ms).filter(|_| now_ms >= next_ms) else {
+            continue;
+        };
+        next_ms = now_ms + PAUSE_MS;
+        let _ = tokio::time::timeout(ATTEMPT_TIME, core.transfer_here(None)).await;
+        match core.ask_who_leads().await.filter(|leader| leader.id != core.id()) {
+            Some(leader) => {
+                tracing::warn!(leader = leader.id, %obstacle, "another node leads now");
+            }
+            None => tracing::warn!(%obstacle, "this node should not lead, but no other takes over"),
+        }
+    }
 }
 
 impl Core {

@@ -96,7 +96,7 @@ impl Identity {
             format: FORMAT,
             cluster_id: secret.cluster_id().to_owned(),
             node_id,
-            incarnation: Incarnation::new(u128::from_be_bytes(random_bytes()?)),
+            incarnation: Incarnation::new(u128::from_be_bytes(random_bytes())),
             // A removed founder joins the cluster that it formed; it must not form another one.
             founder: founder && outcome == Init::Made,
             voted: false,
@@ -119,7 +119,7 @@ impl Identity {
     /// Starts a new incarnation in the same directory after its store was found damaged. It never forms a
     /// cluster; it asks to join in place of the old one.
     pub(crate) fn renew(&self, dir: &Path) -> Result<Self, RaftError> {
-        let incarnation = Incarnation::new(u128::from_be_bytes(random_bytes()?));
+        let incarnation = Incarnation::new(u128::from_be_bytes(random_bytes()));
         let mut lost = self.lost.clone();
         lost.push(self.incarnation);
         lost.drain(..lost.len().saturating_sub(LOST_MAX));
@@ -222,10 +222,6 @@ impl IdentityKeeper {
     /// Remembers, durably, that the group removed this node.
     pub(crate) fn mark_removed(&self) -> Result<(), RaftError> {
         self.mark(|identity| !std::mem::replace(&mut identity.removed, true))
-    }
-
-    pub(crate) fn identity(&self) -> Identity {
-        self.identity.lock().clone()
     }
 
     pub(crate) fn has_voted(&self) -> bool {

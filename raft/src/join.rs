@@ -11,17 +11,14 @@ use std::time::Duration;
 use bytes::Bytes;
 use erlmcp_ledger::{Command, Incarnation, MemberClaim, NodeId, Reason};
 use http::StatusCode;
-use openraft::async_runtime::WatchReceiver as _;
 use serde::{Deserialize, Serialize};
-use tokio_util::sync::CancellationToken;
 
-use crate::attempt::Attempt;
 use crate::core::{Core, Fatal};
-use crate::hello::{HELLO, Hello};
+use crate::hello::Hello;
 use crate::node_tag::NodeTag;
-use crate::peer_client::{PeerChannel, Target};
-use crate::peer_error::PeerError;
-use crate::peer_server::{PeerReply, PeerRequest};
+use crate::peer_client::Target;
+use crate::peer_error::{PeerError, PeerRefusal};
+use crate::peer_server::{PeerReply, PeerRequest, to_body};
 use crate::secret::random_bytes;
 use crate::way::Way;
 
@@ -76,43 +73,32 @@ enum Asked {
     No(String),
 }
 
-/// Runs until `closing`.
-pub(crate) async fn run(core: Arc<Core>, closing: CancellationToken) {
+/// Runs until the replica stops.
+pub(crate) async fn run(core: Arc<Core>) {
     loop {
-        let work = async {
-            if is_settled(&core) {
-                core.join_problem.send_if_modified(|problem| problem.take().is_some());
-                return wait_for_news(&core).await;
-            }
-            if is_known(&core) && core.metrics().current_leader.is_none() && wait_for_leader(&core).await {
-                return true;
-            }
-            match ask(&core).await {
-                Asked::Yes => {
-                    core.join_problem.send_if_modified(|problem| problem.take().is_some());
-                    wait_until_settled(&core).await;
-                }
-                Asked::Removed => {
-                    core.accept_removal();
-                    return false;
-                }
-                Asked::Never(problem) if !core.is_returning() => {
-                    core.fail(Fatal::WrongSecret(problem));
-                    return false;
-                }
-                Asked::Never(problem) | Asked::No(problem) => {
-                    note_problem(&core, problem);
-                    pause(&core).await;
+        while is_settled(&core) {
+            set_problem(&core, None);
+            tokio::time::sleep(core.timing.heartbeat).await;
+        }
+        if is_known(&core) && wait_for_leader(&core).await {
+            continue;
+        }
+        match ask(&core).await {
+            Asked::Yes => {
+                set_problem(&core, None);
+                let begin_ms = core.clock.uptime_ms();
+                while !is_settled(&core) && core.clock.since(begin_ms) < ARRIVAL_TIME {
+                    tokio::time::sleep(core.timing.heartbeat).await;
                 }
             }
-            true
-        };
-        let goes_on = tokio::select! {
-            () = closing.cancelled() => false,
-            goes_on = work => goes_on,
-        };
-        if !goes_on {
-            return;
+            Asked::Removed => return core.accept_removal(),
+            Asked::Never(problem) if !core.identity.has_voted() => {
+                return core.fail(Fatal::WrongSecret(problem));
+            }
+            Asked::Never(problem) | Asked::No(problem) => {
+                note_problem(&core, problem);
+                pause(&core).await;
+            }
         }
     }
 }
@@ -132,48 +118,26 @@ async fn wait_for_leader(core: &Core) -> bool {
     core.wait(core.timing.silence() * 2, |metrics| metrics.current_leader.is_some()).await
 }
 
-async fn wait_for_news(core: &Core) -> bool {
-    let (mut metrics, mut view) = (core.raft.metrics(), core.view.clone());
-    let changed = tokio::select! {
-        changed = metrics.changed() => changed.is_ok(),
-        changed = view.changed() => changed.is_ok(),
-    };
-    // News arrive with every heartbeat; checking now and then is enough.
-    tokio::time::sleep(core.timing.heartbeat).await;
-    changed
-}
-
-async fn wait_until_settled(core: &Core) {
-    let arrival = async {
-        while !is_settled(core) {
-            if !wait_for_news(core).await {
-                return;
-            }
-        }
-    };
-    let _ = tokio::time::timeout(ARRIVAL_TIME, arrival).await;
+/// Shows `problem` in the status. Returns whether the status has changed.
+fn set_problem(core: &Core, problem: Option<String>) -> bool {
+    let before = std::mem::replace(&mut *core.join_problem.lock(), problem.clone());
+    core.changes.send_if_modified(|()| before != problem)
 }
 
 /// While a cluster starts, its nodes do not find each other at once, so this is not logged.
 fn note_problem(core: &Core, problem: String) {
     let is_late = core.clock.uptime_ms() > QUIET_MS;
     let is_first_word = is_late && !core.join_warned.swap(true, Ordering::Relaxed);
-    core.join_problem.send_if_modified(|known| {
-        let is_new = known.as_ref() != Some(&problem);
-        if is_first_word || (is_late && is_new) {
-            tracing::warn!(problem, "cannot join the cluster yet, retrying");
-        }
-        if is_new {
-            *known = Some(problem);
-        }
-        is_new
-    });
+    let is_new = set_problem(core, Some(problem.clone()));
+    if is_first_word || (is_late && is_new) {
+        tracing::warn!(problem, "cannot join the cluster yet, retrying");
+    }
 }
 
 async fn pause(core: &Core) {
     let longest = core.timing.join_pause;
     let shortest = longest / PAUSE_PART;
-    let chance = random_bytes::<1>().map_or(128, |[byte]| u32::from(byte));
+    let chance = u32::from(random_bytes::<1>()[0]);
     tokio::time::sleep(shortest + (longest - shortest) * chance / 255).await;
 }
 
@@ -182,11 +146,9 @@ async fn ask(core: &Core) -> Asked {
         return ask_here(core).await;
     }
     let group = core.view().ledger.group();
-    let (claim, returning, lost) = (core.claim.clone(), core.is_returning(), core.lost.clone());
-    let request = JoinRequest { claim, returning, lost, group };
-    let Ok(body) = serde_json::to_vec(&request).map(Bytes::from) else {
-        return Asked::No("the request cannot be written".to_owned());
-    };
+    let (claim, returning, lost) =
+        (core.claim.clone(), core.identity.has_voted(), core.started_as.lost.clone());
+    let body = to_body(&JoinRequest { claim, returning, lost, group });
     let leader = core.leader().map(|leader| leader.target());
     let strangers = core.join.iter().cloned().chain(core.book.strangers(core.id()));
     let targets = leader.into_iter().chain(strangers.map(|address| Target { address, node: None }));
@@ -211,7 +173,7 @@ async fn ask_here(core: &Core) -> Asked {
     }
     let command = Command::PutMember { node: core.id(), claim: core.claim.clone(), returning: true };
     match core.propose_here(command, ASK_TIME).await {
-        Attempt::Committed(written) => match written.receipt.into_result() {
+        Ok(written) => match written.receipt.into_result() {
             Ok(()) => Asked::Yes,
             Err(reason) => Asked::No(reason.to_string()),
         },
@@ -225,8 +187,8 @@ async fn ask_along(core: &Core, target: Target, body: &Bytes) -> Asked {
     for _ in 0..HOPS_MAX {
         match core.post_along(&way, JOIN, body.clone(), ASK_TIME).await {
             Ok(_) => return Asked::Yes,
-            Err(PeerError::Refused { code, .. }) if code == "removed" => return Asked::Removed,
-            Err(PeerError::Refused { leader: Some(leader), .. }) => {
+            Err(error) if error.code() == Some("removed") => return Asked::Removed,
+            Err(PeerError::Refused { refusal: PeerRefusal { leader: Some(leader), .. }, .. }) => {
                 let Way::Direct(before) = std::mem::replace(&mut way, Way::Direct(leader.target())) else {
                     continue;
                 };
@@ -252,13 +214,7 @@ fn is_stranger(error: &PeerError) -> bool {
 async fn greet(core: &Core) -> Vec<(String, Hello)> {
     let asked =
         core.book.strangers(core.id()).into_iter().chain(core.join.iter().cloned()).map(|address| async {
-            let target = Target { address, node: None };
-            let answer = core
-                .client
-                .post(&target, PeerChannel::Control, HELLO, Bytes::new(), HELLO_TIME)
-                .await
-                .ok()?;
-            Some((target.address, serde_json::from_slice::<Hello>(&answer).ok()?))
+            Some((address.clone(), core.greet(Target { address, node: None }, HELLO_TIME).await?))
         });
     futures_util::future::join_all(asked).await.into_iter().flatten().collect()
 }
@@ -270,24 +226,18 @@ pub(crate) async fn is_founded_elsewhere(core: &Core) -> bool {
 }
 
 /// While a founder is alone: whether the other nodes have an earlier cluster and were only down when this one
-/// was formed. Of two clusters with one id, the smaller one ends. Runs until others vote, or until `closing`.
-pub(crate) async fn look_for_the_first_group(core: Arc<Core>, closing: CancellationToken) {
-    let look = async {
-        while core.founder && core.metrics().membership_config.membership().voter_ids().count() <= 1 {
-            let ours = core.hello();
-            let mut others = greet(&core).await.into_iter();
-            if let Some((address, _)) = others.find(|(_, theirs)| yields(&ours, theirs)) {
-                let elsewhere = format!("{address} belongs to another, which is larger");
-                let (node, cluster_id) = (core.id(), core.cluster_id.clone());
-                core.fail(Fatal::SecondGroup { node, cluster_id, elsewhere });
-                return;
-            }
-            tokio::time::sleep(LOOK_PAUSE).await;
+/// was formed. Of two clusters with one id, the smaller one ends. Runs until others vote.
+pub(crate) async fn look_for_the_first_group(core: Arc<Core>) {
+    while core.started_as.founder && core.metrics().membership_config.membership().voter_ids().count() <= 1 {
+        let ours = core.hello();
+        let mut others = greet(&core).await.into_iter();
+        if let Some((address, _)) = others.find(|(_, theirs)| yields(&ours, theirs)) {
+            let elsewhere = format!("{address} belongs to another, which is larger");
+            let (node, cluster_id) = (core.id(), core.started_as.cluster_id.clone());
+            core.fail(Fatal::SecondGroup { node, cluster_id, elsewhere });
+            return;
         }
-    };
-    tokio::select! {
-        () = closing.cancelled() => {}
-        () = look => {}
+        tokio::time::sleep(LOOK_PAUSE).await;
     }
 }
 
@@ -301,7 +251,7 @@ fn yields(ours: &Hello, theirs: &Hello) -> bool {
 }
 
 impl Core {
-    fn hello(&self) -> Hello {
+    pub(crate) fn hello(&self) -> Hello {
         let (view, metrics) = (self.view(), self.metrics());
         let (leader, leads) = self.word_of_leader();
         Hello {
@@ -315,61 +265,47 @@ impl Core {
         }
     }
 
-    pub(crate) fn serve_hello(&self) -> PeerReply {
-        PeerReply::json(&self.hello())
-    }
-
-    pub(crate) fn serve_removed(&self, request: &PeerRequest) -> PeerReply {
+    pub(crate) async fn serve_removed(self: Arc<Self>, request: PeerRequest) -> PeerReply {
         // Addressed to this very incarnation of the directory, by a holder of the secret.
         tracing::warn!(by = request.from.id, "this node was removed from the cluster");
         self.accept_removal();
-        PeerReply::json(&())
+        Ok(to_body(&()))
     }
 
-    pub(crate) async fn serve_join(&self, request: PeerRequest) -> PeerReply {
+    pub(crate) async fn serve_join(self: Arc<Self>, request: PeerRequest) -> PeerReply {
         let node = request.from.id;
-        let Ok(JoinRequest { claim, returning, lost, group }) = serde_json::from_slice(&request.body) else {
-            return PeerReply::refuse(StatusCode::BAD_REQUEST, "unreadable", "not a request to join");
-        };
+        let JoinRequest { claim, returning, lost, group } = request.read()?;
         if claim.incarnation != request.from.incarnation {
-            return PeerReply::refuse(
-                StatusCode::BAD_REQUEST,
-                "unreadable",
-                "the request to join names another node",
-            );
+            return Err(PeerRefusal::unreadable("the request to join names another node"));
         }
         if !self.is_leader() {
-            return self.refuse_not_leader();
+            return Err(self.refuse_not_leader());
         }
         // A node may be told of its removal only by its own cluster.
         let ours = self.view().ledger.group();
         if group.is_some() && ours.is_some() && group != ours {
             let message = format!("node {} belongs to another group with the same cluster id", self.id());
-            return PeerReply::refuse(StatusCode::CONFLICT, "other_group", &message);
+            return Err(PeerRefusal::new(StatusCode::CONFLICT, "other_group", message));
         }
         // A member that lost contact with its leader for a while asks too; nothing is written twice.
         if self.is_member_as(node, &claim) {
-            return PeerReply::json(&());
+            return Ok(to_body(&()));
         }
         let command = Command::PutMember { node, claim, returning };
-        match self.propose_here(command, ASK_TIME).await {
-            Attempt::Committed(written) => match written.receipt.into_result() {
-                Ok(()) => PeerReply::json(&()),
-                Err(Reason::OtherIncarnation { known, .. }) if lost.contains(&known) => {
-                    self.replace(request.from, known).await
-                }
-                Err(reason) => refuse_join(node, &reason),
-            },
-            other => self.refuse_attempt(&other),
+        let written = self.propose_here(command, ASK_TIME).await.map_err(|error| self.refuse(&error))?;
+        match written.receipt.into_result() {
+            Ok(()) => Ok(to_body(&())),
+            Err(Reason::OtherIncarnation { known, .. }) if lost.contains(&known) => {
+                self.replace(request.from, known).await
+            }
+            Err(reason) => Err(refuse_join(node, &reason)),
         }
     }
-}
 
-impl Core {
     /// Removes a member whose store was lost. The request comes from its new incarnation, which has the
     /// cluster's secret and found the damage itself. That one is accepted with its next request.
     async fn replace(&self, new: NodeTag, lost: Incarnation) -> PeerReply {
-        let not_yet = |why: String| PeerReply::refuse(StatusCode::CONFLICT, "not_yet", &why);
+        let not_yet = |why: String| Err(PeerRefusal::new(StatusCode::CONFLICT, "not_yet", why));
         // The new incarnation has the lock of the directory, so the process of the lost one has ended. If the
         // remaining nodes could not decide without it, it stays until they can.
         let removing = self.remove(new.id, true, true);
@@ -389,16 +325,16 @@ impl Core {
     }
 }
 
-fn refuse_join(node: NodeId, reason: &Reason) -> PeerReply {
+fn refuse_join(node: NodeId, reason: &Reason) -> PeerRefusal {
     match reason {
         Reason::OtherIncarnation { .. } => {
             let message = format!(
                 "{reason}. If that directory is lost, run `erlmcp-node remove --id {node} --dead` on \
                  another node; then this node will join"
             );
-            PeerReply::refuse(StatusCode::CONFLICT, "other_incarnation", &message)
+            PeerRefusal::new(StatusCode::CONFLICT, "other_incarnation", message)
         }
-        Reason::Removed { .. } => PeerReply::refuse(StatusCode::GONE, "removed", &reason.to_string()),
-        _ => PeerReply::refuse(StatusCode::UNPROCESSABLE_ENTITY, "refused", &reason.to_string()),
+        Reason::Removed { .. } => PeerRefusal::new(StatusCode::GONE, "removed", reason),
+        _ => PeerRefusal::new(StatusCode::UNPROCESSABLE_ENTITY, "refused", reason),
     }
 }

@@ -24,6 +24,8 @@ struct Link {
     silent_since_ms: Option<u64>,
     /// The last request from there.
     asked_ms: Option<u64>,
+    /// The last answer to a message of Raft. Without a leader, only voting nodes get such messages.
+    raft_answered_ms: Option<u64>,
 }
 
 impl Links {
@@ -44,6 +46,16 @@ impl Links {
                 link.silent_since_ms.get_or_insert(begin_ms);
             }
         });
+    }
+
+    /// `node` answered a message of Raft.
+    pub(crate) fn note_raft_answer(&self, node: NodeId, now_ms: u64) {
+        self.update(node, |link| link.raft_answered_ms = Some(now_ms));
+    }
+
+    /// Time of the last answer of `node` to a message of Raft.
+    pub(crate) fn raft_answered_ms(&self, node: NodeId) -> Option<u64> {
+        self.0.lock().get(&node)?.raft_answered_ms
     }
 
     /// `node` sent a request.

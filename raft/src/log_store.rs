@@ -14,7 +14,6 @@ use openraft::storage::{IOFlushed, LogState, RaftLogStorage};
 use openraft::{OptionalSend, RaftLogReader};
 use parking_lot::Mutex;
 use serde::de::DeserializeOwned;
-use tokio::sync::oneshot;
 
 use crate::error::RaftError;
 use crate::identity::IdentityKeeper;
@@ -85,24 +84,6 @@ impl LogStore {
     ) -> Result<T, io::Error> {
         self.room.wait(|| std::future::ready(attempt())).await
     }
-
-    /// Writes something and waits until it is durable.
-    async fn durably(
-        &self,
-        mut write: impl FnMut(&Store, Done) -> Result<(), StorageError>,
-    ) -> Result<(), io::Error> {
-        let synced = self
-            .with_room(|| {
-                let (tell, synced) = oneshot::channel();
-                write(&self.store, Box::new(move |result| drop(tell.send(result))))?;
-                Ok(synced)
-            })
-            .await?;
-        match synced.await {
-            Ok(result) => result.map_err(io::Error::other),
-            Err(_) => Err(io::Error::other("the store closed before it was durable")),
-        }
-    }
 }
 
 impl RaftLogReader<TypeConfig> for LogStore {
@@ -147,7 +128,7 @@ impl RaftLogStorage<TypeConfig> for LogStore {
 
     async fn save_vote(&mut self, vote: &Vote) -> Result<(), io::Error> {
         let bytes = serde_json::to_vec(vote)?;
-        self.durably(|store, done| store.put_meta(MetaKey::Vote, bytes.clone(), done)).await?;
+        self.room.durably(|done| self.store.put_meta(MetaKey::Vote, bytes.clone(), done)).await?;
         // Everything that this node acknowledges follows a vote, so this one mark covers all of it.
         self.identity.mark_voted().map_err(io::Error::other)?;
         self.known.lock().vote = Some(*vote);
@@ -192,7 +173,7 @@ impl RaftLogStorage<TypeConfig> for LogStore {
 
     async fn truncate_after(&mut self, last_log_id: Option<LogId>) -> Result<(), io::Error> {
         let from = last_log_id.map_or(0, |last| last.index() + 1);
-        self.durably(|store, done| store.truncate_from(from, done)).await?;
+        self.room.durably(|done| self.store.truncate_from(from, done)).await?;
         let mut known = self.known.lock();
         known.last = known.last.min(last_log_id).max(known.purged);
         Ok(())

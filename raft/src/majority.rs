@@ -13,7 +13,7 @@ use openraft::raft::AppendEntriesRequest;
 use openraft::vote::RaftLeaderId as _;
 use serde::{Deserialize, Serialize};
 
-use crate::clock::PeerClock;
+use crate::clock::{PeerClock, millis};
 use crate::types::{LogId, Metrics, TypeConfig, Vote};
 
 /// A message without entries, with the leader's report about its majority. A receiver that knows only
@@ -83,7 +83,7 @@ impl Majority {
             return;
         }
         if let Some(answered) = &metrics.last_quorum_acked {
-            self.note_answer(u64::try_from(answered.elapsed().as_millis()).unwrap_or(u64::MAX));
+            self.note_answer(millis(answered.elapsed()));
         }
         self.note_committed(metrics.current_term, metrics.cluster_committed.as_ref());
     }

@@ -26,11 +26,11 @@ use serde::{Deserialize, Serialize};
 use serde_json::value::RawValue;
 
 use crate::address_book::AddressBook;
-use crate::clock::PeerClock;
 use crate::majority::{Heartbeat, Majority};
 use crate::node_tag::NodeTag;
 use crate::peer_client::{PeerChannel, PeerClient, Target};
 use crate::peer_error::PeerError;
+use crate::peer_server::to_body;
 use crate::types::{MemberNode, Snapshot, SnapshotMeta, TypeConfig, Vote};
 
 /// Paths of openraft's messages; the version is in the path.
@@ -55,39 +55,13 @@ pub(crate) struct SnapshotMessage {
 type Failure = RPCError<TypeConfig>;
 
 /// Makes the connections to other members.
-#[derive(Debug, Clone)]
+#[derive(Clone)]
 pub(crate) struct Network {
     pub(crate) client: PeerClient,
     pub(crate) book: AddressBook,
-    pub(crate) me: NodeId,
     pub(crate) append_time: Duration,
     pub(crate) acknowledged: Acknowledged,
     pub(crate) majority: Arc<Majority>,
-    pub(crate) answers: Answers,
-}
-
-/// When each node last answered a message of this one, in milliseconds of our clock. Without a leader, only
-/// voting nodes are asked.
-#[derive(Debug, Clone)]
-pub(crate) struct Answers {
-    clock: PeerClock,
-    by_node: Arc<Mutex<BTreeMap<NodeId, u64>>>,
-}
-
-impl Answers {
-    pub(crate) fn new(clock: PeerClock) -> Answers {
-        Answers { clock, by_node: Arc::default() }
-    }
-
-    fn note(&self, node: NodeId) {
-        self.by_node.lock().insert(node, self.clock.uptime_ms());
-    }
-
-    /// Milliseconds since the last answer of `node`.
-    pub(crate) fn silent_ms(&self, node: NodeId) -> Option<u64> {
-        let answered_ms = self.by_node.lock().get(&node).copied()?;
-        Some(self.clock.uptime_ms().saturating_sub(answered_ms))
-    }
 }
 
 /// Up to where each member acknowledged the log of this leader, in one term.
@@ -146,7 +120,6 @@ impl RaftNetworkFactory<TypeConfig> for Network {
 }
 
 /// One other member, as openraft talks to it.
-#[derive(Debug)]
 pub(crate) struct RaftPeer {
     network: Network,
     id: NodeId,
@@ -160,47 +133,31 @@ pub(crate) struct RaftPeer {
 impl RaftPeer {
     async fn call<A: DeserializeOwned>(
         &mut self,
-        channel: PeerChannel,
+        action: RPCTypes,
         path: &str,
-        message: &impl Serialize,
-        time: Duration,
-    ) -> Result<A, PeerFailure> {
-        let body = Bytes::from(serde_json::to_vec(message).map_err(PeerFailure::Message)?);
-        let tag = self.node.tag(self.id);
-        let addresses = self.network.book.addresses(tag, &self.node.peer_address);
-        let Some(address) = addresses.get(self.turn % addresses.len().max(1)).cloned() else {
-            return Err(PeerFailure::NoAddress);
+        body: Bytes,
+        timeout: Duration,
+    ) -> Result<A, Failure> {
+        let channel = match action {
+            RPCTypes::AppendEntries => self.channel,
+            RPCTypes::InstallSnapshot => PeerChannel::Snapshot,
+            _ => PeerChannel::Heartbeat,
         };
-        let target = Target { address, node: Some(tag) };
-        match self.network.client.post(&target, channel, path, body, time).await {
-            Ok(answer) => {
-                self.network.answers.note(self.id);
-                serde_json::from_slice(&answer).map_err(PeerFailure::Message)
-            }
-            Err(error) => {
-                self.turn = self.turn.wrapping_add(1);
-                Err(PeerFailure::Peer(error, time))
-            }
-        }
-    }
-
-    fn failure(&self, action: RPCTypes, failure: PeerFailure) -> Failure {
-        match failure {
-            PeerFailure::Peer(PeerError::Lost { .. }, timeout) => {
-                RPCError::Timeout(Timeout { action, id: self.network.me, target: self.id, timeout })
+        let (tag, client) = (self.node.tag(self.id), &self.network.client);
+        let addresses = self.network.book.addresses(tag, &self.node.peer_address);
+        let address = addresses.get(self.turn % addresses.len().max(1)).cloned();
+        let address = address.ok_or_else(|| Unreachable::from_string("no address is known"))?;
+        let answer = client.post(&Target { address, node: Some(tag) }, channel, path, body, timeout).await;
+        let answer = answer.inspect_err(|_| self.turn += 1).map_err(|error| match error {
+            PeerError::Lost { .. } => {
+                Timeout { action, id: client.auth.me.id, target: tag.id, timeout }.into()
             }
             // Refused or unreachable: wait before the next attempt.
-            PeerFailure::Peer(error, _) => RPCError::Unreachable(Unreachable::new(&error)),
-            PeerFailure::Message(error) => RPCError::Network(NetworkError::new(&error)),
-            PeerFailure::NoAddress => RPCError::Unreachable(Unreachable::from_string("no address is known")),
-        }
+            _ => Failure::from(Unreachable::new(&error)),
+        })?;
+        client.auth.links.note_raft_answer(self.id, client.auth.clock.uptime_ms());
+        serde_json::from_slice(&answer).map_err(|error| NetworkError::new(&error).into())
     }
-}
-
-enum PeerFailure {
-    Peer(PeerError, Duration),
-    Message(serde_json::Error),
-    NoAddress,
 }
 
 impl RaftNetworkV2<TypeConfig> for RaftPeer {
@@ -218,13 +175,9 @@ impl RaftNetworkV2<TypeConfig> for RaftPeer {
         // The acknowledged index before this message was sent: an older message may be answered late.
         let (tag, vote) = (self.node.tag(self.id), rpc.vote);
         let acknowledged = self.network.acknowledged.of(tag, vote);
-        let answer = if rpc.entries.is_empty() {
-            let heartbeat = Heartbeat { message: &rpc, word: self.network.majority.word() };
-            self.call(self.channel, APPEND, &heartbeat, time).await
-        } else {
-            self.call(self.channel, APPEND, &rpc, time).await
-        };
-        let answer = answer.map_err(|failure| self.failure(RPCTypes::AppendEntries, failure))?;
+        let heartbeat = Heartbeat { message: &rpc, word: self.network.majority.word() };
+        let body = if rpc.entries.is_empty() { to_body(&heartbeat) } else { to_body(&rpc) };
+        let answer = self.call(RPCTypes::AppendEntries, APPEND, body, time).await?;
         let before = rpc.prev_log_id.map(|log_id| log_id.index());
         match &answer {
             AppendEntriesResponse::Success => {
@@ -257,8 +210,7 @@ impl RaftNetworkV2<TypeConfig> for RaftPeer {
         rpc: VoteRequest<TypeConfig>,
         option: RPCOption,
     ) -> Result<VoteResponse<TypeConfig>, Failure> {
-        let answer = self.call(PeerChannel::Heartbeat, VOTE, &rpc, option.soft_ttl()).await;
-        answer.map_err(|failure| self.failure(RPCTypes::Vote, failure))
+        self.call(RPCTypes::Vote, VOTE, to_body(&rpc), option.soft_ttl()).await
     }
 
     async fn pre_vote(
@@ -266,8 +218,7 @@ impl RaftNetworkV2<TypeConfig> for RaftPeer {
         rpc: VoteRequest<TypeConfig>,
         option: RPCOption,
     ) -> Result<VoteResponse<TypeConfig>, Failure> {
-        let answer = self.call(PeerChannel::Heartbeat, PRE_VOTE, &rpc, option.soft_ttl()).await;
-        answer.map_err(|failure| self.failure(RPCTypes::Vote, failure))
+        self.call(RPCTypes::Vote, PRE_VOTE, to_body(&rpc), option.soft_ttl()).await
     }
 
     async fn full_snapshot(
@@ -279,12 +230,11 @@ impl RaftNetworkV2<TypeConfig> for RaftPeer {
     ) -> Result<SnapshotResponse<TypeConfig>, StreamingError<TypeConfig>> {
         let text = String::from_utf8(snapshot.snapshot).map_err(|error| NetworkError::new(&error))?;
         let body = RawValue::from_string(text).map_err(|error| NetworkError::new(&error))?;
-        let message = SnapshotMessage { vote, meta: snapshot.meta, body };
-        let answer = tokio::select! {
-            answer = self.call(PeerChannel::Snapshot, SNAPSHOT, &message, option.soft_ttl()) => answer,
-            closed = cancel => return Err(StreamingError::Closed(closed)),
-        };
-        answer.map_err(|failure| self.failure(RPCTypes::InstallSnapshot, failure).into())
+        let message = to_body(&SnapshotMessage { vote, meta: snapshot.meta, body });
+        tokio::select! {
+            sent = self.call(RPCTypes::InstallSnapshot, SNAPSHOT, message, option.soft_ttl()) => Ok(sent?),
+            closed = cancel => Err(StreamingError::Closed(closed)),
+        }
     }
 
     async fn transfer_leader(
@@ -292,7 +242,6 @@ impl RaftNetworkV2<TypeConfig> for RaftPeer {
         req: TransferLeaderRequest<TypeConfig>,
         option: RPCOption,
     ) -> Result<TransferLeaderResponse<TypeConfig>, Failure> {
-        let answer = self.call(PeerChannel::Heartbeat, TRANSFER, &req, option.soft_ttl()).await;
-        answer.map_err(|failure| self.failure(RPCTypes::TransferLeader, failure))
+        self.call(RPCTypes::TransferLeader, TRANSFER, to_body(&req), option.soft_ttl()).await
     }
 }

@@ -6,15 +6,16 @@
 //! requests of unknown senders: they depend on nothing of the sender but its nonce.
 
 use data_encoding::HEXLOWER;
-use http::{HeaderMap, HeaderName, HeaderValue, StatusCode};
-use ring::{digest, hmac};
+use http::{HeaderMap, StatusCode};
 
 use crate::node_tag::NodeTag;
-use crate::peer_auth::{DIGEST, FROM, NONCE, PeerAuth, SIGNATURE, TIME, fixed};
-use crate::secret::unhex;
+use crate::peer_auth::{DIGEST, FROM, PeerAuth, TIME, digest_of, nonce};
 
 /// The digest of a body that is not known when its head is sent.
 const STREAM: &str = "-";
+
+/// The headers of an answer that are signed, in this order.
+const SIGNED: [&str; 3] = [DIGEST, TIME, FROM];
 
 /// An answer whose head was signed by a peer.
 #[derive(Debug, Clone)]
@@ -23,15 +24,15 @@ pub struct ProvenAnswer {
     pub from: NodeTag,
     /// Difference between its clock and ours, in milliseconds; positive if its clock is ahead.
     pub ahead_ms: i64,
-    /// Digest of the body; `None` for a stream.
-    digest: Option<[u8; 32]>,
+    /// Digest of the body, or [`STREAM`].
+    digest: String,
 }
 
 impl ProvenAnswer {
     /// Whether `body` is the signed one; never for a stream.
     #[must_use]
     pub fn is_body(&self, body: &[u8]) -> bool {
-        self.digest.is_some_and(|signed| digest::digest(&digest::SHA256, body).as_ref() == signed)
+        digest_of(body) == self.digest
     }
 }
 
@@ -40,20 +41,9 @@ impl PeerAuth {
     /// `body` is `None` for a stream.
     #[must_use]
     pub fn sign_answer(&self, headers: &HeaderMap, status: StatusCode, body: Option<&[u8]>) -> HeaderMap {
-        let nonce = headers.get(NONCE).and_then(|nonce| nonce.to_str().ok());
-        let Some(nonce) = nonce.filter(|nonce| fixed::<16>(nonce).is_some()) else {
-            return HeaderMap::new();
-        };
-        let digest = match body {
-            Some(body) => HEXLOWER.encode(digest::digest(&digest::SHA256, body).as_ref()),
-            None => STREAM.to_owned(),
-        };
-        let (from, time) = (self.me().to_string(), self.clock.unix_ms().to_string());
-        let text = text(nonce, status, &digest, &time, &from);
-        let signature = HEXLOWER.encode(hmac::sign(self.secret.key(), text.as_bytes()).as_ref());
-        let values = [(FROM, from), (TIME, time), (DIGEST, digest), (SIGNATURE, signature)];
-        let header = |(name, value): (HeaderName, String)| Some((name, HeaderValue::from_str(&value).ok()?));
-        values.into_iter().filter_map(header).collect()
+        let Some(subject) = subject(headers, status) else { return HeaderMap::new() };
+        let digest = body.map_or(STREAM.to_owned(), digest_of);
+        self.seal(subject, &SIGNED, &[digest, self.clock.unix_ms().to_string(), self.me.to_string()])
     }
 
     /// Checks the head of an answer to our `request` to the node `to`. Another node may only answer that it
@@ -66,36 +56,29 @@ impl PeerAuth {
         status: StatusCode,
         answer: &HeaderMap,
     ) -> Option<ProvenAnswer> {
-        let of = |headers: &'_ HeaderMap, name: &HeaderName| -> Option<String> {
-            Some(headers.get(name)?.to_str().ok()?.to_owned())
-        };
-        let (nonce, digest) = (of(request, &NONCE)?, of(answer, &DIGEST)?);
-        let (time, from) = (of(answer, &TIME)?, of(answer, &FROM)?);
-        let signature = unhex(&of(answer, &SIGNATURE)?)?;
-        let text = text(&nonce, status, &digest, &time, &from);
-        hmac::verify(self.secret.key(), text.as_bytes(), &signature).ok()?;
+        let [digest, time, from] = self.unseal(subject(request, status)?, SIGNED, answer).ok()?;
         let from: NodeTag = from.parse().ok()?;
         if to.is_some_and(|to| to != from) && status != StatusCode::MISDIRECTED_REQUEST {
             return None;
         }
-        let theirs = i64::try_from(time.parse::<u64>().ok()?).ok()?;
-        let ahead_ms = theirs.checked_sub(i64::try_from(self.clock.unix_ms()).ok()?)?;
-        let digest = if digest == STREAM { None } else { Some(fixed(&digest)?) };
-        Some(ProvenAnswer { from, ahead_ms, digest })
+        let ahead_ms = time.parse::<u64>().ok()?.checked_signed_diff(self.clock.unix_ms())?;
+        Some(ProvenAnswer { from, ahead_ms, digest: digest.to_owned() })
     }
 }
 
-/// The parts of an answer that are signed, one a line; none of them can hold a line break.
-fn text(nonce: &str, status: StatusCode, digest: &str, time: &str, from: &str) -> String {
-    format!("erlmcp-answer-v2\n{nonce}\n{}\n{digest}\n{time}\n{from}", status.as_u16())
+/// Ties a signature to one request and one status. `None` if the request has no valid nonce.
+fn subject(request: &HeaderMap, status: StatusCode) -> Option<String> {
+    Some(format!("erlmcp-answer-v2\n{}\n{}", HEXLOWER.encode(&nonce(request)?), status.as_u16()))
 }
 
 #[cfg(test)]
 mod tests {
     use erlmcp_ledger::{Incarnation, NodeId};
+    use http::HeaderValue;
 
     use super::*;
     use crate::clock::PeerClock;
+    use crate::peer_auth::{NONCE, SIGNATURE};
     use crate::secret::ClusterSecret;
 
     const SECRET: &str = "0123456789abcdef:0123456789abcdef0123456789abcdef0123456789abcdef0123456789abcdef";
@@ -109,7 +92,7 @@ mod tests {
     }
 
     fn request(one: &PeerAuth) -> HeaderMap {
-        one.sign("POST", "/a", b"ask", Some(tag(2)), 0).unwrap()
+        one.sign("POST", "/a", b"ask", Some(tag(2)), 0)
     }
 
     #[test]
@@ -142,9 +125,9 @@ mod tests {
         assert!(is_proven(&asked, Some(tag(3)), StatusCode::MISDIRECTED_REQUEST, &elsewhere));
         for name in [FROM, TIME, DIGEST, SIGNATURE] {
             let mut altered = signed.clone();
-            altered.insert(&name, HeaderValue::from_static("00"));
+            altered.insert(name, HeaderValue::from_static("00"));
             assert!(!is_proven(&asked, None, StatusCode::OK, &altered), "{name} altered");
-            altered.remove(&name);
+            altered.remove(name);
             assert!(!is_proven(&asked, None, StatusCode::OK, &altered), "{name} missing");
         }
     }

@@ -8,7 +8,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use http::{Method, Request, Response, StatusCode, Uri};
+use http::{Method, Request, Response, StatusCode};
 use http_body_util::{BodyExt as _, Full, LengthLimitError, Limited};
 use hyper::body::Incoming;
 use hyper_util::client::legacy::Client;
@@ -16,13 +16,11 @@ use hyper_util::client::legacy::connect::dns::GaiResolver;
 use hyper_util::client::legacy::connect::{Connect, HttpConnector};
 use hyper_util::rt::{TokioExecutor, TokioTimer};
 use parking_lot::Mutex;
-use serde::{Deserialize, Serialize};
 
-use crate::auth_error::AuthError;
 use crate::node_tag::NodeTag;
 use crate::peer_answer::ProvenAnswer;
 use crate::peer_auth::PeerAuth;
-use crate::peer_error::{LeaderHint, PeerError};
+use crate::peer_error::{PeerError, PeerRefusal};
 
 /// The largest answer that is read: a snapshot's acknowledgement or a list of members is far below.
 const ANSWER_BYTES_MAX: usize = 1024 * 1024;
@@ -71,21 +69,12 @@ pub struct Target {
     pub node: Option<NodeTag>,
 }
 
-/// The body of a refusal on the wire.
-#[derive(Debug, Serialize, Deserialize)]
-pub(crate) struct RefusalBody {
-    pub(crate) error: String,
-    pub(crate) message: String,
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub(crate) leader: Option<LeaderHint>,
-}
-
 type Pool = Client<HttpConnector, Full<Bytes>>;
 
 /// Sends signed requests. Cheap to clone.
-#[derive(Debug, Clone)]
+#[derive(Clone)]
 pub struct PeerClient {
-    auth: PeerAuth,
+    pub(crate) auth: PeerAuth,
     lanes: Arc<[Pool; 5]>,
     clocks: Arc<Mutex<HashMap<String, i64>>>,
 }
@@ -94,11 +83,11 @@ impl PeerClient {
     /// A client that signs with `auth`.
     #[must_use]
     pub fn new(auth: PeerAuth) -> Self {
-        Self { auth, lanes: Arc::new(std::array::from_fn(|_| pool())), clocks: Arc::default() }
-    }
-
-    pub(crate) fn auth(&self) -> &PeerAuth {
-        &self.auth
+        Self {
+            auth,
+            lanes: Arc::new(std::array::from_fn(|_| pool(GaiResolver::new()))),
+            clocks: Arc::default(),
+        }
     }
 
     /// Sends `body` by POST and reads the whole answer, within `time`.
@@ -114,8 +103,9 @@ impl PeerClient {
         time: Duration,
     ) -> Result<Bytes, PeerError> {
         let exchange = async {
-            let no_more = http::HeaderMap::new();
-            let (answer, proven) = self.request(target, channel, Method::POST, path, no_more, body).await?;
+            let mut request = Request::new(body);
+            *request.method_mut() = Method::POST;
+            let (answer, proven) = self.request(target, channel, path, request).await?;
             let (head, body) = answer.into_parts();
             let bytes_max = if channel == PeerChannel::Relay { RELAYED_BYTES_MAX } else { ANSWER_BYTES_MAX };
             let body = read_answer(&target.address, body, bytes_max).await?;
@@ -125,7 +115,10 @@ impl PeerClient {
             if head.status.is_success() {
                 Ok(body)
             } else {
-                Err(refusal(&target.address, head.status, &body))
+                Err(PeerError::Refused {
+                    address: target.address.clone(),
+                    refusal: refusal(head.status, &body),
+                })
             }
         };
         let begin_ms = self.auth.clock.uptime_ms();
@@ -137,10 +130,10 @@ impl PeerClient {
         if let (PeerChannel::Control, Some(node)) = (channel, target.node) {
             match &answer {
                 Ok(_) | Err(PeerError::Refused { .. }) => {
-                    self.auth.links().note_answer(node.id, self.auth.clock.uptime_ms());
+                    self.auth.links.note_answer(node.id, self.auth.clock.uptime_ms());
                 }
                 Err(PeerError::Unreachable { .. } | PeerError::Lost { .. }) => {
-                    self.auth.links().note_silence(node.id, begin_ms);
+                    self.auth.links.note_silence(node.id, begin_ms);
                 }
                 Err(PeerError::Unproven { .. }) => {}
             }
@@ -148,7 +141,7 @@ impl PeerClient {
         answer
     }
 
-    /// Sends a request with further `headers` and returns the answer with its head, whatever its status, so
+    /// Sends `request` to `path` and returns the answer with its head, whatever its status, so
     /// that a caller can stream it. The head is proven to be from a peer; the body only where
     /// [`ProvenAnswer::is_body`] confirms it. There is no time limit: add one. A body must be within the
     /// receiver's limit for the path.
@@ -159,62 +152,35 @@ impl PeerClient {
         &self,
         target: &Target,
         channel: PeerChannel,
-        method: Method,
         path: &str,
-        headers: http::HeaderMap,
-        body: Bytes,
+        mut request: Request<Bytes>,
     ) -> Result<(Response<Incoming>, ProvenAnswer), PeerError> {
-        let ahead = self.ahead_ms(&target.address);
-        let (answer, proven) =
-            self.send_once(target, channel, &method, path, &headers, body.clone(), ahead).await?;
+        let address = &target.address;
+        let uri = format!("http://{address}{path}").parse();
+        *request.uri_mut() = uri.map_err(|error| unreachable(address, format!("not an address: {error}")))?;
+        let send = async |ahead_ms| {
+            let proof =
+                self.auth.sign(request.method().as_str(), path, request.body(), target.node, ahead_ms);
+            let mut request = request.clone().map(Full::new);
+            request.headers_mut().extend(proof.clone());
+            let answer = match self.lanes[channel as usize].request(request).await {
+                Ok(answer) => answer,
+                Err(error) if error.is_connect() => return Err(unreachable(address, chain(&error))),
+                Err(error) => return Err(lost(address, chain(&error))),
+            };
+            match self.auth.verify_answer(&proof, target.node, answer.status(), answer.headers()) {
+                Some(proven) => Ok((answer, proven)),
+                None => Err(unproven(address, answer).await),
+            }
+        };
+        let ahead_ms = self.clocks.lock().get(address).copied().unwrap_or_default();
+        let (answer, proven) = send(ahead_ms).await?;
         // A receiver refuses requests from before its start, so even a small difference counts.
-        let is_off = proven.ahead_ms.abs_diff(ahead) > CLOCK_MS;
-        if answer.status() != StatusCode::UNAUTHORIZED || !is_off {
+        if answer.status() != StatusCode::UNAUTHORIZED || proven.ahead_ms.abs_diff(ahead_ms) <= CLOCK_MS {
             return Ok((answer, proven));
         }
-        self.note_clock(&target.address, proven.ahead_ms);
-        self.send_once(target, channel, &method, path, &headers, body, proven.ahead_ms).await
-    }
-
-    #[allow(clippy::too_many_arguments, reason = "one request, told once")]
-    async fn send_once(
-        &self,
-        target: &Target,
-        channel: PeerChannel,
-        method: &Method,
-        path: &str,
-        headers: &http::HeaderMap,
-        body: Bytes,
-        ahead_ms: i64,
-    ) -> Result<(Response<Incoming>, ProvenAnswer), PeerError> {
-        let unreachable =
-            |problem: String| PeerError::Unreachable { address: target.address.clone(), problem };
-        let uri: Uri = format!("http://{}{path}", target.address)
-            .parse()
-            .map_err(|error| unreachable(format!("not an address: {error}")))?;
-        let proof = self
-            .auth
-            .sign(method.as_str(), path, &body, target.node, ahead_ms)
-            .map_err(|error| unreachable(error.to_string()))?;
-        let mut request = Request::new(Full::new(body));
-        *request.method_mut() = method.clone();
-        *request.uri_mut() = uri;
-        *request.headers_mut() = headers.clone();
-        request.headers_mut().extend(proof.clone());
-        let answer = match self.lanes[channel as usize].request(request).await {
-            Ok(answer) => answer,
-            Err(error) if error.is_connect() => return Err(unreachable(chain(&error))),
-            Err(error) => return Err(lost(&target.address, chain(&error))),
-        };
-        match self.auth.verify_answer(&proof, target.node, answer.status(), answer.headers()) {
-            Some(proven) => Ok((answer, proven)),
-            None => Err(unproven(&target.address, answer).await),
-        }
-    }
-
-    fn ahead_ms(&self, address: &str) -> i64 {
-        let clocks = self.clocks.lock();
-        clocks.get(address).copied().unwrap_or_default()
+        self.note_clock(address, proven.ahead_ms);
+        send(proven.ahead_ms).await
     }
 
     fn note_clock(&self, address: &str, ahead_ms: i64) {
@@ -232,13 +198,9 @@ impl PeerClient {
     }
 }
 
-fn pool() -> Pool {
-    pool_by(GaiResolver::new())
-}
-
 /// Names are resolved for each new connection and never cached: a peer that returns in another container has
 /// its old name and a new address.
-fn pool_by<R>(resolver: R) -> Client<HttpConnector<R>, Full<Bytes>>
+fn pool<R>(resolver: R) -> Client<HttpConnector<R>, Full<Bytes>>
 where
     HttpConnector<R>: Connect + Clone,
 {
@@ -266,32 +228,20 @@ async fn read_answer(address: &str, body: Incoming, bytes_max: usize) -> Result<
 async fn unproven(address: &str, answer: Response<Incoming>) -> PeerError {
     let status = answer.status();
     let body = read_answer(address, answer.into_body(), ANSWER_BYTES_MAX).await.unwrap_or_default();
-    let told = told(status, &body);
+    let PeerRefusal { code, message, .. } = refusal(status, &body);
     let printable = |text: String| text.chars().filter(|c| !c.is_control()).take(WORDS_MAX).collect();
-    PeerError::Unproven {
-        address: address.to_owned(),
-        code: printable(told.error),
-        message: printable(told.message),
+    PeerError::Unproven { address: address.to_owned(), code: printable(code), message: printable(message) }
+}
+
+fn refusal(status: StatusCode, body: &[u8]) -> PeerRefusal {
+    match serde_json::from_slice(body) {
+        Ok(refusal) => PeerRefusal { status, ..refusal },
+        Err(_) => PeerRefusal::new(status, "unknown", format!("status {status}; is this a peer port?")),
     }
 }
 
-fn told(status: StatusCode, body: &[u8]) -> RefusalBody {
-    serde_json::from_slice::<RefusalBody>(body).unwrap_or_else(|_| RefusalBody {
-        error: "unknown".to_owned(),
-        message: format!("status {status}; is this a peer port?"),
-        leader: None,
-    })
-}
-
-fn refusal(address: &str, status: StatusCode, body: &[u8]) -> PeerError {
-    let told = told(status, body);
-    PeerError::Refused {
-        address: address.to_owned(),
-        status,
-        code: told.error,
-        message: told.message,
-        leader: told.leader.map(Box::new),
-    }
+pub(crate) fn unreachable(address: &str, problem: String) -> PeerError {
+    PeerError::Unreachable { address: address.to_owned(), problem }
 }
 
 fn lost(address: &str, problem: String) -> PeerError {
@@ -300,20 +250,7 @@ fn lost(address: &str, problem: String) -> PeerError {
 
 /// An error with its causes, on one line.
 fn chain(error: &dyn std::error::Error) -> String {
-    let mut text = error.to_string();
-    let mut cause = error.source();
-    while let Some(next) = cause {
-        text.push_str(": ");
-        text.push_str(&next.to_string());
-        cause = next.source();
-    }
-    text
-}
-
-impl From<&AuthError> for RefusalBody {
-    fn from(error: &AuthError) -> Self {
-        Self { error: error.code().to_owned(), message: error.to_string(), leader: None }
-    }
+    error.source().map_or_else(|| error.to_string(), |cause| format!("{error}: {}", chain(cause)))
 }
 
 #[cfg(test)]
@@ -371,10 +308,10 @@ mod tests {
     async fn a_peer_whose_name_has_a_new_address_is_found_there() {
         let (old, new) = (peer("old").await, peer("new").await);
         let moving = Moving(Arc::new(Mutex::new(VecDeque::from([old, new]))));
-        let pool = pool_by(moving.clone());
+        let pool = pool(moving.clone());
         for word in ["old", "new"] {
             // Without a port of its own the address keeps that of the peer.
-            let answer = pool.get(Uri::from_static("http://node-1.peers/")).await.unwrap();
+            let answer = pool.get(http::Uri::from_static("http://node-1.peers/")).await.unwrap();
             assert_eq!(answer.into_body().collect().await.unwrap().to_bytes(), word);
         }
         assert!(moving.0.lock().is_empty());

@@ -34,35 +34,54 @@ pub enum PeerError {
         message: String,
     },
     /// The other side refused.
-    #[error("{address} refused ({code}): {message}")]
+    #[error("{address} refused ({}): {}", refusal.code, refusal.message)]
     Refused {
         /// Its address.
         address: String,
-        /// The HTTP status.
-        status: StatusCode,
-        /// Code of the refusal.
-        code: String,
         /// Its answer.
-        message: String,
-        /// The node to ask instead, if it is not the leader.
-        leader: Option<Box<LeaderHint>>,
+        refusal: PeerRefusal,
     },
 }
 
 impl PeerError {
-    /// Whether the other side certainly did nothing.
-    #[must_use]
-    pub fn is_harmless(&self) -> bool {
-        matches!(self, Self::Unreachable { .. } | Self::Refused { .. })
-    }
-
     /// Code of the refusal.
     #[must_use]
     pub fn code(&self) -> Option<&str> {
         match self {
-            Self::Refused { code, .. } => Some(code),
+            Self::Refused { refusal, .. } => Some(&refusal.code),
             _ => None,
         }
+    }
+}
+
+/// The answer of a node that does not carry out a request.
+#[derive(Debug, Clone, Serialize, Deserialize)]
+pub struct PeerRefusal {
+    /// The HTTP status. The other fields are the body, in JSON.
+    #[serde(skip)]
+    pub status: StatusCode,
+    /// The reason, for programs.
+    #[serde(rename = "error")]
+    pub code: String,
+    /// The reason, for people.
+    pub message: String,
+    /// The node to ask instead, if this one is not the leader.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub leader: Option<Box<LeaderHint>>,
+}
+
+impl PeerRefusal {
+    /// A refusal that names no other node.
+    pub fn new(status: StatusCode, code: &str, message: impl ToString) -> Self {
+        Self { status, code: code.to_owned(), message: message.to_string(), leader: None }
+    }
+
+    pub(crate) fn unreadable(why: impl ToString) -> Self {
+        Self::new(StatusCode::BAD_REQUEST, "unreadable", why)
+    }
+
+    pub(crate) fn stopping(why: impl ToString) -> Self {
+        Self::new(StatusCode::SERVICE_UNAVAILABLE, "stopping", why)
     }
 }
 

@@ -11,25 +11,25 @@ use std::time::Duration;
 use axum::body::{Body, to_bytes};
 use axum::extract::{Request, State};
 use axum::middleware::{Next, from_fn_with_state};
-use axum::response::{IntoResponse as _, Response};
-use axum::{Extension, Router};
+use axum::response::{IntoResponse, Response};
+use axum::routing::post;
+use axum::{Extension, Json, Router};
 use bytes::Bytes;
-use futures_util::future::BoxFuture;
-use http::header::{CONTENT_LENGTH, CONTENT_TYPE};
-use http::{HeaderValue, StatusCode};
+use futures_util::TryFutureExt as _;
+use http::StatusCode;
+use http::header::CONTENT_TYPE;
 use hyper_util::rt::{TokioIo, TokioTimer};
 use hyper_util::service::TowerToHyperService;
+use serde::de::DeserializeOwned;
 use tokio::net::{TcpListener, TcpStream};
-use tokio::sync::{OwnedSemaphorePermit, Semaphore};
+use tokio::sync::{Semaphore, SemaphorePermit};
 use tokio::task::JoinSet;
 use tokio_util::sync::CancellationToken;
 
-use crate::auth_error::AuthError;
 use crate::node_tag::NodeTag;
-use crate::peer_auth::{PeerAuth, PeerCounts};
-use crate::peer_client::RefusalBody;
-use crate::peer_error::LeaderHint;
-use crate::peer_strangers::{Acquaintance, Guest, Strangers};
+use crate::peer_auth::PeerAuth;
+use crate::peer_error::PeerRefusal;
+use crate::peer_strangers::{Guest, Strangers};
 
 /// Connections at the same time: five channels with 8 connections from each of 63 peers, and room to refuse
 /// unauthenticated ones.
@@ -51,77 +51,62 @@ const CLOSE_TIME: Duration = Duration::from_secs(2);
 /// Pause after `accept` failed, for example for lack of file descriptors.
 const ACCEPT_PAUSE: Duration = Duration::from_millis(50);
 
-/// A signed request, whole.
-#[derive(Debug)]
+/// A signed request with its body. Mounted routers find it as an `Extension`.
+#[derive(Debug, Clone)]
 pub struct PeerRequest {
-    /// Node that sent it. Mounted routers find it as an `Extension<NodeTag>`.
+    /// Node that sent it.
     pub from: NodeTag,
     /// Its body.
     pub body: Bytes,
 }
 
-/// The answer to a peer.
-#[derive(Debug)]
-pub struct PeerReply {
-    /// The HTTP status.
-    pub status: StatusCode,
-    /// The body, in JSON.
-    pub body: Bytes,
+impl PeerRequest {
+    /// The body, read as JSON.
+    ///
+    /// # Errors
+    /// A refusal with status 400 if it is not a `T`.
+    pub fn read<T: DeserializeOwned>(&self) -> Result<T, PeerRefusal> {
+        serde_json::from_slice(&self.body).map_err(PeerRefusal::unreadable)
+    }
 }
 
-impl PeerReply {
-    /// A good answer in JSON.
-    #[must_use]
-    pub fn json(value: &impl serde::Serialize) -> Self {
-        match serde_json::to_vec(value) {
-            Ok(body) => Self { status: StatusCode::OK, body: body.into() },
-            Err(error) => {
-                Self::refuse(StatusCode::INTERNAL_SERVER_ERROR, "unwritable", &format!("the answer: {error}"))
-            }
-        }
-    }
+/// The answer to a peer: a body in JSON, or a refusal.
+pub type PeerReply = Result<Bytes, PeerRefusal>;
 
-    /// A refusal: a code for programs and a sentence for people.
-    #[must_use]
-    pub fn refuse(status: StatusCode, code: &str, message: &str) -> Self {
-        Self::refuse_with(status, code, message, None)
-    }
+/// `value` as the body of a request or an answer. It is empty, and the receiver cannot read it, if JSON
+/// cannot express `value`.
+pub fn to_body(value: &impl serde::Serialize) -> Bytes {
+    serde_json::to_vec(value).unwrap_or_default().into()
+}
 
-    /// A refusal that names the node to ask instead.
-    pub(crate) fn refuse_with(
-        status: StatusCode,
-        code: &str,
-        message: &str,
-        leader: Option<LeaderHint>,
-    ) -> Self {
-        let body = RefusalBody { error: code.to_owned(), message: message.to_owned(), leader };
-        // Two strings: serialisation to JSON cannot fail.
-        Self { status, body: serde_json::to_vec(&body).unwrap_or_default().into() }
+impl IntoResponse for PeerRefusal {
+    fn into_response(self) -> Response {
+        (self.status, Json(self)).into_response()
     }
 }
 
 /// Service of the peer port.
-#[derive(Default)]
+#[derive(Debug, Default)]
 pub struct PeerRoutes {
     router: Router,
     limits: Vec<(String, usize)>,
 }
 
 impl PeerRoutes {
-    /// Serves POST on `path` with bodies of up to `body_bytes_max`.
+    /// Serves POST on `path` with bodies of up to `bytes_max`. The handler gets a clone of `state`.
     #[must_use]
-    pub fn post<F>(mut self, path: &str, body_bytes_max: usize, handler: F) -> Self
+    pub fn post<S, F>(self, path: &str, bytes_max: usize, state: &S, handler: fn(S, PeerRequest) -> F) -> Self
     where
-        F: Fn(PeerRequest) -> BoxFuture<'static, PeerReply> + Clone + Send + Sync + 'static,
+        S: Clone + Send + Sync + 'static,
+        F: Future<Output = PeerReply> + Send + 'static,
     {
-        self.limits.push((path.to_owned(), body_bytes_max));
-        let serve = move |request: Request| serve(handler.clone(), request);
-        self.router = self.router.route(path, axum::routing::post(serve));
-        self
+        let as_json = |body| ([(CONTENT_TYPE, "application/json")], body);
+        let serve = move |State(state), Extension(request)| handler(state, request).map_ok(as_json);
+        self.mount(path, bytes_max, Router::new().route(path, post(serve)).with_state(state.clone()))
     }
 
     /// Mounts further routes, which may stream their answers, with bodies of up to `body_bytes_max` for every
-    /// path that begins with `prefix`. The sender is in the request's extensions as a [`NodeTag`].
+    /// path that begins with `prefix`.
     #[must_use]
     pub fn mount(mut self, prefix: &str, body_bytes_max: usize, router: Router) -> Self {
         self.limits.push((prefix.to_owned(), body_bytes_max));
@@ -130,50 +115,33 @@ impl PeerRoutes {
     }
 }
 
-impl std::fmt::Debug for PeerRoutes {
-    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        f.debug_struct("PeerRoutes").field("limits", &self.limits).finish_non_exhaustive()
-    }
-}
-
-async fn serve<F>(handler: F, request: Request) -> Response
-where
-    F: Fn(PeerRequest) -> BoxFuture<'static, PeerReply>,
-{
-    let (head, body) = request.into_parts();
-    let Some(from) = head.extensions.get::<NodeTag>().copied() else {
-        return StatusCode::INTERNAL_SERVER_ERROR.into_response();
-    };
-    // The size was checked, and the body is in memory already.
-    let Ok(body) = to_bytes(body, usize::MAX).await else {
-        return StatusCode::BAD_REQUEST.into_response();
-    };
-    respond(handler(PeerRequest { from, body }).await)
-}
-
-fn respond(reply: PeerReply) -> Response {
-    let mut response = Response::new(Body::from(reply.body));
-    *response.status_mut() = reply.status;
-    response.headers_mut().insert(CONTENT_TYPE, HeaderValue::from_static("application/json"));
-    response
-}
-
-/// The gate before every route.
-struct Gate {
+/// The checks before every route, shared by all connections.
+struct Port {
     auth: PeerAuth,
     limits: Vec<(String, usize)>,
+    strangers: Strangers,
+    slots: Semaphore,
 }
 
-impl Gate {
+impl Port {
+    /// Waits until the connection of `guest` is authenticated, and takes a slot for peers; `None`: close it.
+    async fn place(&self, guest: &Guest) -> Option<SemaphorePermit<'_>> {
+        if guest.proven().await {
+            return self.slots.try_acquire().ok();
+        }
+        self.auth.turned_away.lock().strangers += 1;
+        None
+    }
+
     fn body_bytes_max(&self, path: &str) -> usize {
         let fitting = self.limits.iter().filter(|(prefix, _)| path.starts_with(prefix.as_str()));
         fitting.max_by_key(|(prefix, _)| prefix.len()).map_or(0, |(_, max)| *max)
     }
 }
 
-async fn pass(State(gate): State<Arc<Gate>>, request: Request, next: Next) -> Response {
+async fn pass(State(port): State<Arc<Port>>, request: Request, next: Next) -> Response {
     let asked = request.headers().clone();
-    let response = answer(&gate, request, next).await;
+    let response = answer(&port, request, next).await.into_response();
     let (mut head, body) = response.into_parts();
     // A body in memory is signed as a whole; of a stream, only the head.
     let (body, whole) = match http_body::Body::size_hint(&body).exact() {
@@ -186,50 +154,33 @@ async fn pass(State(gate): State<Arc<Gate>>, request: Request, next: Next) -> Re
         },
         None => (body, None),
     };
-    head.headers.extend(gate.auth.sign_answer(&asked, head.status, whole.as_deref()));
+    head.headers.extend(port.auth.sign_answer(&asked, head.status, whole.as_deref()));
     Response::from_parts(head, body)
 }
 
-async fn answer(gate: &Gate, request: Request, next: Next) -> Response {
+async fn answer(port: &Port, request: Request, next: Next) -> Result<Response, PeerRefusal> {
     let (mut head, body) = request.into_parts();
     let path = head.uri.path_and_query().map_or("/", |path| path.as_str());
-    let max = gate.body_bytes_max(head.uri.path());
-    let length = head.headers.get(CONTENT_LENGTH).map(|length| length.to_str().ok()?.parse::<usize>().ok());
-    // A peer always sends the length of its body.
-    let is_sized =
-        matches!(length, Some(Some(length)) if length <= max) || (length.is_none() && is_empty(&body));
-    if !is_sized {
-        return refuse_size(max);
-    }
-    let proven = match gate.auth.verify(head.method.as_str(), path, &head.headers) {
-        Ok(proven) => proven,
-        Err(error) => return refuse(&error),
+    let max = port.body_bytes_max(head.uri.path());
+    let too_large = || {
+        let message = format!("a body of known length of at most {max} bytes is expected here");
+        PeerRefusal::new(StatusCode::PAYLOAD_TOO_LARGE, "too_large", message)
     };
-    if let Some(connection) = head.extensions.get::<Acquaintance>() {
+    // A peer always sends the length of its body.
+    if http_body::Body::size_hint(&body).exact().is_none_or(|length| length > max as u64) {
+        return Err(too_large());
+    }
+    let proven = port.auth.verify(head.method.as_str(), path, &head.headers)?;
+    if let Some(connection) = head.extensions.get::<Arc<Guest>>() {
         connection.prove();
     }
     let Ok(Ok(body)) = tokio::time::timeout(BODY_TIME, to_bytes(body, max)).await else {
-        return refuse_size(max);
+        return Err(too_large());
     };
-    if let Err(error) = proven.check_body(&body) {
-        return refuse(&error);
-    }
-    gate.auth.links().note_request(proven.from.id, gate.auth.clock.uptime_ms());
-    head.extensions.insert(proven.from);
-    next.run(Request::from_parts(head, Body::from(body))).await
-}
-
-fn is_empty(body: &Body) -> bool {
-    http_body::Body::is_end_stream(body)
-}
-
-fn refuse(error: &AuthError) -> Response {
-    respond(PeerReply::refuse(error.status(), error.code(), &error.to_string()))
-}
-
-fn refuse_size(max: usize) -> Response {
-    let message = format!("a body of known length of at most {max} bytes is expected here");
-    respond(PeerReply::refuse(StatusCode::PAYLOAD_TOO_LARGE, "too_large", &message))
+    proven.check_body(&body)?;
+    port.auth.links.note_request(proven.from.id, port.auth.clock.uptime_ms());
+    head.extensions.insert(PeerRequest { from: proven.from, body: body.clone() });
+    Ok(next.run(Request::from_parts(head, Body::from(body))).await)
 }
 
 /// The running peer port.
@@ -253,16 +204,10 @@ impl PeerServer {
         listener.set_nonblocking(true)?;
         let listener = TcpListener::from_std(listener)?;
         let address = listener.local_addr()?;
-        let port = Port {
-            strangers: Strangers::default(),
-            slots: Arc::new(Semaphore::new(CONNECTIONS_MAX)),
-            auth: auth.clone(),
-        };
-        let gate = Arc::new(Gate { auth, limits: routes.limits });
-        let missing = || async {
-            respond(PeerReply::refuse(StatusCode::NOT_FOUND, "no_route", "this node does not know the path"))
-        };
-        let router = routes.router.fallback(missing).layer(from_fn_with_state(gate, pass));
+        let slots = Semaphore::new(CONNECTIONS_MAX);
+        let port = Arc::new(Port { auth, limits: routes.limits, strangers: Strangers::default(), slots });
+        let missing = PeerRefusal::new(StatusCode::NOT_FOUND, "no_route", "this node does not know the path");
+        let router = routes.router.fallback(missing).layer(from_fn_with_state(port.clone(), pass));
         let closing = CancellationToken::new();
         let task = tokio::spawn(accept(listener, router, closing.clone(), port));
         Ok(Self { address, closing, task })
@@ -282,26 +227,7 @@ impl PeerServer {
     }
 }
 
-/// Connections that are let in.
-#[derive(Clone)]
-struct Port {
-    strangers: Strangers,
-    slots: Arc<Semaphore>,
-    auth: PeerAuth,
-}
-
-impl Port {
-    /// Waits until the connection of `guest` is authenticated, and takes a slot for peers; `None`: close it.
-    async fn place(&self, guest: &Guest) -> Option<OwnedSemaphorePermit> {
-        if guest.proven().await {
-            return self.slots.clone().try_acquire_owned().ok();
-        }
-        PeerCounts::add(&self.auth.counts().strangers);
-        None
-    }
-}
-
-async fn accept(listener: TcpListener, router: Router, closing: CancellationToken, port: Port) {
+async fn accept(listener: TcpListener, router: Router, closing: CancellationToken, port: Arc<Port>) {
     let mut connections = JoinSet::new();
     loop {
         let accepted = tokio::select! {
@@ -325,10 +251,10 @@ async fn accept(listener: TcpListener, router: Router, closing: CancellationToke
     connections.shutdown().await;
 }
 
-async fn converse(stream: TcpStream, router: Router, closing: CancellationToken, port: Port) {
+async fn converse(stream: TcpStream, router: Router, closing: CancellationToken, port: Arc<Port>) {
     let _ = stream.set_nodelay(true);
-    let guest = port.strangers.admit();
-    let service = TowerToHyperService::new(router.layer(Extension(guest.acquaintance())));
+    let guest = Arc::new(port.strangers.admit());
+    let service = TowerToHyperService::new(router.layer(Extension(guest.clone())));
     let exchanges = hyper::server::conn::http1::Builder::new()
         .timer(TokioTimer::new())
         .header_read_timeout(HEADER_TIME)

@@ -6,7 +6,6 @@
 
 use std::collections::VecDeque;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use parking_lot::Mutex;
@@ -25,7 +24,6 @@ pub(crate) struct Strangers(Arc<Mutex<VecDeque<Arc<Standing>>>>);
 /// State of a connection.
 #[derive(Debug, Default)]
 struct Standing {
-    is_proven: AtomicBool,
     news: Notify,
     leave: Notify,
 }
@@ -37,23 +35,10 @@ pub(crate) struct Guest {
     strangers: Strangers,
 }
 
-/// Lets the requests of a connection report that it is authenticated.
-#[derive(Clone, Debug)]
-pub(crate) struct Acquaintance(Arc<Standing>);
-
-impl Acquaintance {
-    /// The connection is authenticated.
-    pub(crate) fn prove(&self) {
-        if !self.0.is_proven.swap(true, Ordering::Relaxed) {
-            self.0.news.notify_one();
-        }
-    }
-}
-
 impl Guest {
-    /// For its requests.
-    pub(crate) fn acquaintance(&self) -> Acquaintance {
-        Acquaintance(self.standing.clone())
+    /// Marks the connection as authenticated.
+    pub(crate) fn prove(&self) {
+        self.standing.news.notify_one();
     }
 
     /// Waits until the connection is authenticated, which frees the slot. False if the time is up or another
@@ -111,7 +96,7 @@ mod tests {
         let newcomer = strangers.admit();
         assert!(!oldest.await);
         assert!(poll!(second.as_mut()).is_pending());
-        newcomer.acquaintance().prove();
+        newcomer.prove();
         assert!(newcomer.proven().await);
         assert_eq!(strangers.0.lock().len(), STRANGERS_MAX - 1);
         let begin = tokio::time::Instant::now();

@@ -4,6 +4,7 @@
 //! that certainly failed is repeated until the time is up. An attempt that may have succeeded, as when the
 //! leader ended before it answered, is repeated only for a command that may be written twice.
 
+use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -16,8 +17,8 @@ use tokio::sync::oneshot;
 use crate::attempt::{Attempt, Committed};
 use crate::core::Core;
 use crate::error::ProposeError;
-use crate::peer_error::PeerError;
-use crate::peer_server::{PeerReply, PeerRequest};
+use crate::peer_error::{PeerError, PeerRefusal};
+use crate::peer_server::{PeerReply, PeerRequest, to_body};
 use crate::timing::COMMIT_TIME;
 use crate::types::COMMAND_BYTES_MAX;
 use crate::way::Way;
@@ -28,9 +29,24 @@ pub(crate) const PROPOSE: &str = "/peer/v2/propose";
 /// Time to wait for news of a leader before the next attempt.
 const NEWS_TIME: Duration = Duration::from_millis(100);
 
+/// Outcome of an attempt on a node that does not lead: nothing was written.
+const NOT_LEADER: ProposeError = ProposeError::NoLeader { waited: Duration::ZERO };
+
 impl Core {
-    /// Puts `command` to the ledger within `time`, wherever the leader is.
-    pub(crate) async fn propose(&self, command: Command, time: Duration) -> Result<Committed, ProposeError> {
+    /// Puts a command to the ledger, wherever the leader is, within the time of [`crate::Timing::propose`].
+    ///
+    /// # Errors
+    /// [`ProposeError`]; only [`ProposeError::Unknown`] leaves open whether it was written.
+    pub async fn propose(&self, command: Command) -> Result<Receipt, ProposeError> {
+        Ok(self.propose_within(command, self.timing.propose).await?.receipt)
+    }
+
+    /// Proposes within `time` and returns the log index: wait until [`crate::View::applied`] reaches it to
+    /// read your own write.
+    ///
+    /// # Errors
+    /// As [`Core::propose`].
+    pub async fn propose_within(&self, command: Command, time: Duration) -> Result<Committed, ProposeError> {
         let begin_ms = self.clock.uptime_ms();
         let mut may_be_written = false;
         loop {
@@ -52,11 +68,7 @@ impl Core {
     /// Puts `command` to the ledger once.
     async fn propose_once(&self, command: Command, time: Duration) -> Result<Committed, ProposeError> {
         let begin_ms = self.clock.uptime_ms();
-        let json = command.to_json().unwrap_or_default();
-        if json.len() > COMMAND_BYTES_MAX {
-            return Err(ProposeError::TooLarge { bytes: json.len(), max: COMMAND_BYTES_MAX });
-        }
-        let json = Bytes::from(json);
+        let json = encode(&command)?;
         // One for all attempts: a new one takes everything for news.
         let mut metrics = self.raft.metrics();
         loop {
@@ -66,16 +78,8 @@ impl Core {
             }
             match self.way().await {
                 Some(Way::Here) => match self.propose_here(command.clone(), left).await {
-                    Attempt::Committed(written) => return Ok(written),
-                    Attempt::NotLeader => {}
-                    Attempt::Unknown => return Err(ProposeError::Unknown { waited: time }),
-                    Attempt::Stopped => return Err(ProposeError::Stopped),
-                    Attempt::TooNew { version, reads } => {
-                        return Err(ProposeError::TooNew { version, reads });
-                    }
-                    Attempt::TooLarge { bytes } => {
-                        return Err(ProposeError::TooLarge { bytes, max: COMMAND_BYTES_MAX });
-                    }
+                    Err(ProposeError::NoLeader { .. }) => {}
+                    outcome => return outcome,
                 },
                 Some(way) => match self.post_along(&way, PROPOSE, json.clone(), left).await {
                     Ok(answer) => return read_committed(&answer, time),
@@ -83,7 +87,7 @@ impl Core {
                 },
                 None => {}
             }
-            if self.fatal.borrow().is_some() {
+            if self.fatal.initialized() {
                 return Err(ProposeError::Stopped);
             }
             if let Ok(Err(_)) = tokio::time::timeout(NEWS_TIME.min(left), metrics.changed()).await {
@@ -104,61 +108,45 @@ impl Core {
 
     /// Writes `renewal` with those of others if this node leads.
     pub(crate) async fn renew_here(&self, renewal: Renewal, time: Duration) -> Attempt {
-        if !self.is_leader() {
-            return Attempt::NotLeader;
-        }
         let (answer, answered) = oneshot::channel();
-        // The queue is full: nothing was written, and the node tries again.
-        if self.renewals.try_send((renewal, answer)).is_err() {
-            return Attempt::NotLeader;
+        // If the queue is full, nothing was written, and the node tries again.
+        if !self.is_leader() || self.renewals.try_send((renewal, answer)).is_err() {
+            return Err(NOT_LEADER);
         }
         match tokio::time::timeout(time, answered).await {
             Ok(Ok(attempt)) => attempt,
-            Ok(Err(_)) => Attempt::Stopped,
-            Err(_) => Attempt::Unknown,
+            Ok(Err(_)) => Err(ProposeError::Stopped),
+            Err(_) => Err(ProposeError::Unknown { waited: time }),
         }
     }
 
     /// Writes `command` as one entry if this node leads.
     pub(crate) async fn write_here(&self, command: Command, time: Duration) -> Attempt {
-        if self.fatal.borrow().is_some() {
-            return Attempt::Stopped;
+        if self.fatal.initialized() {
+            return Err(ProposeError::Stopped);
         }
-        // One entry that cannot be stored would end the store, here and on every next leader.
-        let bytes = command.to_json().map_or(usize::MAX, |json| json.len());
-        if bytes > COMMAND_BYTES_MAX {
-            return Attempt::TooLarge { bytes };
-        }
+        encode(&command)?;
         let ledger = self.view().ledger.clone();
         let (version, reads) = (command.version(), ledger.reads());
         // A member of an older release would refuse every entry from this one on. Before the cluster is
         // formed there is none.
         if version > reads && ledger.cluster_id().is_some() {
-            return Attempt::TooNew { version, reads };
+            return Err(ProposeError::TooNew { version, reads });
         }
         match tokio::time::timeout(time, self.raft.client_write(command)).await {
-            Ok(Ok(done)) => Attempt::Committed(Committed { index: done.log_id.index(), receipt: done.data }),
-            Ok(Err(RaftError::APIError(ClientWriteError::ForwardToLeader(_)))) => Attempt::NotLeader,
+            Ok(Ok(done)) => Ok(Committed { index: done.log_id.index(), receipt: done.data }),
+            Ok(Err(RaftError::APIError(ClientWriteError::ForwardToLeader(_)))) => Err(NOT_LEADER),
             // It may have been appended before the core ended: to propose it again could apply it twice.
-            Ok(Err(RaftError::APIError(_) | RaftError::Fatal(_))) | Err(_) => Attempt::Unknown,
+            Ok(Err(_)) | Err(_) => Err(ProposeError::Unknown { waited: time }),
         }
     }
 
     /// Serves a forwarded command.
-    pub(crate) async fn serve_propose(&self, request: PeerRequest) -> PeerReply {
-        let command = match Command::from_json(&request.body) {
-            Ok(command) => command,
-            Err(error) => {
-                return PeerReply::refuse(StatusCode::BAD_REQUEST, "unreadable", &error.to_string());
-            }
-        };
-        match self.propose_here(command, COMMIT_TIME).await {
-            Attempt::Committed(written) => {
-                self.report_copy(&written.receipt);
-                PeerReply::json(&written)
-            }
-            other => self.refuse_attempt(&other),
-        }
+    pub(crate) async fn serve_propose(self: Arc<Self>, request: PeerRequest) -> PeerReply {
+        let command = Command::from_json(&request.body).map_err(PeerRefusal::unreadable)?;
+        let written = self.propose_here(command, COMMIT_TIME).await.map_err(|error| self.refuse(&error))?;
+        self.report_copy(&written.receipt);
+        Ok(to_body(&written))
     }
 
     /// Reports a process that renews a share which a newer process of its node has taken over.
@@ -175,33 +163,34 @@ impl Core {
         );
     }
 
-    /// Answer to a peer about an attempt that certainly wrote nothing.
-    pub(crate) fn refuse_attempt(&self, attempt: &Attempt) -> PeerReply {
-        match attempt {
-            Attempt::NotLeader => self.refuse_not_leader(),
-            Attempt::Stopped => PeerReply::refuse(StatusCode::SERVICE_UNAVAILABLE, "stopping", "stopping"),
-            Attempt::TooNew { version, reads } => {
-                let message = ProposeError::TooNew { version: *version, reads: *reads }.to_string();
-                PeerReply::refuse(StatusCode::CONFLICT, "too_new", &message)
-            }
-            Attempt::TooLarge { bytes } => {
-                let message =
-                    format!("the command has {bytes} bytes; at most {COMMAND_BYTES_MAX} are allowed");
-                PeerReply::refuse(StatusCode::PAYLOAD_TOO_LARGE, "too_large", &message)
-            }
-            Attempt::Unknown | Attempt::Committed(_) => {
-                PeerReply::refuse(StatusCode::GATEWAY_TIMEOUT, "maybe", "no answer in time")
-            }
-        }
+    /// The answer to a peer whose command has no receipt.
+    pub(crate) fn refuse(&self, error: &ProposeError) -> PeerRefusal {
+        let (status, code) = match error {
+            ProposeError::NoLeader { .. } => return self.refuse_not_leader(),
+            ProposeError::Stopped => return PeerRefusal::stopping(error),
+            ProposeError::TooNew { .. } => (StatusCode::CONFLICT, "too_new"),
+            ProposeError::TooLarge { .. } => (StatusCode::PAYLOAD_TOO_LARGE, "too_large"),
+            ProposeError::Unknown { .. } | ProposeError::Peer(_) => (StatusCode::GATEWAY_TIMEOUT, "maybe"),
+        };
+        PeerRefusal::new(status, code, error)
     }
 
-    pub(crate) fn refuse_not_leader(&self) -> PeerReply {
-        let leader = self.leader().filter(|leader| leader.id != self.id());
+    pub(crate) fn refuse_not_leader(&self) -> PeerRefusal {
+        let leader = self.leader().filter(|leader| leader.id != self.id()).map(Box::new);
         let message = match &leader {
             Some(leader) => format!("node {} does not lead; node {} does", self.id(), leader.id),
             None => format!("node {} knows no leader", self.id()),
         };
-        PeerReply::refuse_with(StatusCode::MISDIRECTED_REQUEST, "not_leader", &message, leader)
+        PeerRefusal { leader, ..PeerRefusal::new(StatusCode::MISDIRECTED_REQUEST, "not_leader", message) }
+    }
+}
+
+/// Refuses a command that is too large: one entry that cannot be stored would end the store, here and on
+/// every next leader.
+fn encode(command: &Command) -> Result<Bytes, ProposeError> {
+    match command.to_json() {
+        Ok(json) if json.len() <= COMMAND_BYTES_MAX => Ok(json.into()),
+        json => Err(ProposeError::TooLarge { bytes: json.map_or(usize::MAX, |json| json.len()) }),
     }
 }
 
@@ -211,7 +200,7 @@ fn told(error: PeerError, time: Duration) -> Result<(), ProposeError> {
         // An unauthenticated process may have forwarded the command to a peer.
         PeerError::Lost { .. } | PeerError::Unproven { .. } => Err(ProposeError::Unknown { waited: time }),
         PeerError::Unreachable { .. } => Ok(()),
-        PeerError::Refused { code, .. } => match code.as_str() {
+        PeerError::Refused { refusal, .. } => match refusal.code.as_str() {
             "maybe" => Err(ProposeError::Unknown { waited: time }),
             // A node that has just started refuses what was signed before. A member of an older release
             // passes nothing on.
@@ -237,10 +226,7 @@ mod tests {
         let (address, problem) = (String::new(), String::new());
         let refused = |code: &str| PeerError::Refused {
             address: String::new(),
-            status: StatusCode::CONFLICT,
-            code: code.to_owned(),
-            message: String::new(),
-            leader: None,
+            refusal: PeerRefusal::new(StatusCode::CONFLICT, code, ""),
         };
         let again = [
             PeerError::Unreachable { address: address.clone(), problem: problem.clone() },

@@ -12,9 +12,8 @@ use bytes::Bytes;
 use erlmcp_ledger::{Command, NodeId};
 use openraft::async_runtime::WatchReceiver as _;
 use openraft::{ChangeMembers, Instant as _};
-use tokio_util::sync::CancellationToken;
 
-use crate::attempt::Attempt;
+use crate::clock::millis;
 use crate::core::{Core, Since};
 use crate::join::REMOVED;
 use crate::membership::{Facts, Health, Step, Wanted, plan};
@@ -79,11 +78,11 @@ impl Memory {
     }
 }
 
-/// Runs until `closing`.
-pub(crate) async fn run(core: Arc<Core>, closing: CancellationToken) {
+/// Runs until the replica stops.
+pub(crate) async fn run(core: Arc<Core>) {
     let mut memory = Memory::default();
     let mut metrics = core.raft.metrics();
-    let mut view = core.view.clone();
+    let mut view = core.views();
     let mut is_forming = core.began_empty;
     loop {
         let news = core.metrics();
@@ -96,15 +95,11 @@ pub(crate) async fn run(core: Arc<Core>, closing: CancellationToken) {
             memory.last = None;
         }
         tokio::select! {
-            () = closing.cancelled() => return,
             () = tokio::time::sleep(core.timing.reconcile) => {}
             changed = metrics.changed() => if changed.is_err() { return },
             changed = view.changed() => if changed.is_err() { return },
         }
-        tokio::select! {
-            () = closing.cancelled() => return,
-            () = tokio::time::sleep(ROUND_PAUSE) => {}
-        }
+        tokio::time::sleep(ROUND_PAUSE).await;
     }
 }
 
@@ -140,20 +135,18 @@ async fn round(core: &Arc<Core>, metrics: &Metrics, facts: &Facts, memory: &mut 
 
 /// The first entry of the ledger, by the founder.
 async fn found(core: &Core) -> Result<(), String> {
-    if !core.founder {
+    if !core.started_as.founder {
         return Err("the cluster is not formed".to_owned());
     }
     let command = Command::Found {
-        cluster_id: core.cluster_id.clone(),
+        cluster_id: core.started_as.cluster_id.clone(),
         node: core.id(),
         claim: core.claim.clone(),
         limits: core.first_limits.clone(),
         budget: core.first_budget,
     };
-    match core.propose_here(command, STEP_TIME).await {
-        Attempt::Committed(written) => written.receipt.into_result().map_err(|reason| reason.to_string()),
-        _ => Err("founding was not written".to_owned()),
-    }
+    let written = core.propose_here(command, STEP_TIME).await.map_err(|error| error.to_string())?;
+    written.receipt.into_result().map_err(|reason| reason.to_string())
 }
 
 async fn take(core: &Arc<Core>, metrics: &Metrics, facts: &Facts, step: Step) -> Result<(), String> {
@@ -263,10 +256,6 @@ pub(crate) fn silent_for(metrics: &Metrics, node: NodeId) -> Option<Duration> {
 pub(crate) fn lag(metrics: &Metrics, node: NodeId) -> Option<u64> {
     let matched = metrics.replication.as_ref()?.get(&node)?.as_ref()?;
     Some(metrics.last_log_index.unwrap_or_default().saturating_sub(matched.index()))
-}
-
-fn millis(time: Duration) -> u64 {
-    u64::try_from(time.as_millis()).unwrap_or(u64::MAX)
 }
 
 #[cfg(test)]

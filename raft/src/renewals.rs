@@ -8,7 +8,6 @@ use std::time::Duration;
 
 use erlmcp_ledger::{Command, RENEWALS_MAX, Receipt, Renewal};
 use tokio::sync::{mpsc, oneshot};
-use tokio_util::sync::CancellationToken;
 
 use crate::attempt::{Attempt, Committed};
 use crate::timing::COMMIT_TIME;
@@ -34,27 +33,23 @@ pub(crate) fn queue() -> (RenewalQueue, mpsc::Receiver<Waiting>) {
     mpsc::channel(QUEUE_MAX)
 }
 
-/// Gathers and writes with `write` until `closing`.
+/// Gathers renewals and writes them with `write`.
 pub(crate) async fn run<W: Future<Output = Attempt>>(
     mut queue: mpsc::Receiver<Waiting>,
-    closing: CancellationToken,
     write: impl Fn(Command, Duration) -> W,
 ) {
-    let gathering = async {
-        while let Some(first) = queue.recv().await {
-            tokio::time::sleep(GATHER_TIME).await;
-            let mut waiting = vec![first];
-            while let Ok(next) = queue.try_recv() {
-                waiting.push(next);
-            }
-            while !waiting.is_empty() {
-                let (renewals, waiters): (Vec<_>, Vec<_>) = take_batch(&mut waiting).into_iter().unzip();
-                let attempt = write(Command::Renew { renewals }, COMMIT_TIME).await;
-                answer(waiters, attempt);
-            }
+    while let Some(first) = queue.recv().await {
+        tokio::time::sleep(GATHER_TIME).await;
+        let mut waiting = vec![first];
+        while let Ok(next) = queue.try_recv() {
+            waiting.push(next);
         }
-    };
-    closing.run_until_cancelled(gathering).await;
+        while !waiting.is_empty() {
+            let (renewals, waiters): (Vec<_>, Vec<_>) = take_batch(&mut waiting).into_iter().unzip();
+            let attempt = write(Command::Renew { renewals }, COMMIT_TIME).await;
+            answer(waiters, attempt);
+        }
+    }
 }
 
 /// Takes out the first renewal of each node, in order, as far as they fit into one entry of the log.
@@ -88,9 +83,9 @@ fn answer(waiters: Vec<oneshot::Sender<Attempt>>, attempt: Attempt) {
 /// The attempt of all as one of each.
 fn split(attempt: Attempt, count: usize) -> Vec<Attempt> {
     match attempt {
-        Attempt::Committed(Committed { index, receipt: Receipt::Renewed(answers) }) => {
+        Ok(Committed { index, receipt: Receipt::Renewed(answers) }) => {
             let alone = |answer| Committed { index, receipt: Receipt::Renewed(vec![answer]) };
-            answers.into_iter().map(|answer| Attempt::Committed(alone(answer))).collect()
+            answers.into_iter().map(|answer| Ok(alone(answer))).collect()
         }
         other => vec![other; count],
     }
@@ -155,12 +150,12 @@ mod tests {
     fn each_gets_its_own_answer() {
         let refusals = [5, 6].map(|seq| Err(Reason::StaleSeq { node: 1, seq }));
         let receipt = Receipt::Renewed(refusals.to_vec());
-        let split = split(Attempt::Committed(Committed { index: 9, receipt }), 2);
+        let split = split(Ok(Committed { index: 9, receipt }), 2);
         let receipts = split.into_iter().map(|attempt| match attempt {
-            Attempt::Committed(Committed { index: 9, receipt: Receipt::Renewed(answers) }) => answers,
+            Ok(Committed { index: 9, receipt: Receipt::Renewed(answers) }) => answers,
             _ => panic!("not committed"),
         });
         assert_eq!(receipts.collect::<Vec<_>>(), refusals.map(|refusal| vec![refusal]));
-        assert_eq!(super::split(Attempt::Unknown, 3).len(), 3);
+        assert_eq!(super::split(Err(crate::ProposeError::Stopped), 3).len(), 3);
     }
 }

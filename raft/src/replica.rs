@@ -14,19 +14,18 @@ use erlmcp_ledger::{Budget, Limits, MemberClaim, NodeId};
 use erlmcp_storage::{Options, StorageError, Store, StoreHealth};
 use openraft::async_runtime::WatchReceiver as _;
 use parking_lot::Mutex;
-use tokio::sync::{mpsc, watch};
+use tokio::sync::{SetOnce, mpsc, watch};
 use tokio::task::JoinSet;
 use tokio_util::sync::CancellationToken;
 
 use crate::address_book::AddressBook;
 use crate::clock::PeerClock;
-use crate::core::{Core, Fatal};
+use crate::core::{Core, Fatal, ReplicaHandle};
 use crate::error::{AdminError, RaftError};
-use crate::handle::ReplicaHandle;
 use crate::identity::{Identity, IdentityKeeper};
 use crate::log_store::LogStore;
 use crate::majority::Majority;
-use crate::network::{Acknowledged, Answers, Network};
+use crate::network::{Acknowledged, Network};
 use crate::node_tag::NodeTag;
 use crate::peer_auth::PeerAuth;
 use crate::peer_client::PeerClient;
@@ -90,21 +89,19 @@ pub struct ReplicaOptions {
 
 /// One node's part in the group.
 pub struct Replica {
-    handle: ReplicaHandle,
+    core: Arc<Core>,
     server: PeerServer,
     tasks: JoinSet<()>,
-    closing: CancellationToken,
     store_closing: CancellationToken,
 }
 
 impl Replica {
     /// Starts the replica. Returns when it runs; founding and joining go on by themselves, see
-    /// [`ReplicaHandle::status`].
+    /// [`Core::status`].
     ///
     /// # Errors
     /// [`RaftError`] when it would be unsafe or impossible to run.
-    pub async fn start(options: ReplicaOptions) -> Result<Self, RaftError> {
-        let mut options = options;
+    pub async fn start(mut options: ReplicaOptions) -> Result<Self, RaftError> {
         let identity = options.identity.clone();
         if identity.removed {
             return Err(RaftError::Removed { node: identity.node_id });
@@ -148,23 +145,19 @@ impl Replica {
         let book = AddressBook::new(view.clone(), options.known_peers);
         let config = Arc::new(options.timing.config(&options.identity.cluster_id)?);
         let majority = Arc::new(Majority::new(clock));
-        let answers = Answers::new(clock);
         let network = Network {
             client: client.clone(),
             book: book.clone(),
-            me: me.id,
             append_time: options.timing.append(),
             acknowledged: Acknowledged::default(),
             majority: Arc::clone(&majority),
-            answers: answers.clone(),
         };
         let began_empty = log.is_empty();
         let raft = Raft::new(me.id, config, network, log, machine).await.map_err(stopped)?;
         let (renewals, queue) = renewals::queue();
         let core = Arc::new(Core {
             me,
-            cluster_id: options.identity.cluster_id,
-            founder: options.identity.founder,
+            started_as: options.identity,
             began_empty,
             claim,
             first_limits: options.limits,
@@ -172,7 +165,6 @@ impl Replica {
             nodes_expected: options.nodes_expected,
             awaits_nodes: AtomicBool::new(began_empty),
             join: options.join,
-            lost: options.identity.lost.clone(),
             timing: options.timing,
             clock,
             raft,
@@ -181,12 +173,12 @@ impl Replica {
             view,
             client,
             book,
-            fatal: watch::channel(None).0,
-            join_problem: watch::channel(None).0,
+            fatal: SetOnce::new(),
+            changes: watch::Sender::default(),
+            join_problem: Mutex::default(),
             join_warned: AtomicBool::new(false),
             leader_heard_ms: AtomicU64::new(0),
             majority,
-            answers,
             since: Mutex::default(),
             renewals,
             notes: Mutex::default(),
@@ -194,20 +186,17 @@ impl Replica {
         follow_store(&core);
         let routes = raft_routes::add(options.routes, &core);
         let server = PeerServer::start(options.peer_listener, auth, routes).map_err(RaftError::Listener)?;
-        if core.founder && began_empty && !join::is_founded_elsewhere(&core).await {
+        if core.started_as.founder && began_empty && !join::is_founded_elsewhere(&core).await {
             form(&core).await?;
         }
-        let closing = CancellationToken::new();
-        let (count, changes) = watch::channel(0);
-        let tasks = start_tasks(&core, count, queue, &closing);
-        Ok(Self { handle: ReplicaHandle { core, changes }, server, tasks, closing, store_closing })
+        Ok(Self { tasks: start_tasks(&core, queue), core, server, store_closing })
     }
 
     /// A handle for parts of the node that use the replica but do not own it. The replica itself can be used
     /// like one.
     #[must_use]
     pub fn handle(&self) -> ReplicaHandle {
-        self.handle.clone()
+        self.core.clone()
     }
 
     /// Address on which the peer port listens.
@@ -245,9 +234,9 @@ impl Replica {
     /// # Errors
     /// As [`Replica::stop`].
     pub async fn stop_at_once(mut self) -> Result<(), RaftError> {
-        self.closing.cancel();
+        // First, so that none of them takes the end of the store or of Raft for a failure.
+        self.tasks.shutdown().await;
         self.store_closing.cancel();
-        while self.tasks.join_next().await.is_some() {}
         if tokio::time::timeout(CORE_TIME, self.core.raft.shutdown()).await.is_err() {
             tracing::warn!("Raft did not stop in time");
         }
@@ -289,40 +278,25 @@ fn follow_store(core: &Arc<Core>) {
     }));
 }
 
-fn start_tasks(
-    core: &Arc<Core>,
-    count: watch::Sender<u64>,
-    queue: mpsc::Receiver<Waiting>,
-    closing: &CancellationToken,
-) -> JoinSet<()> {
+fn start_tasks(core: &Arc<Core>, queue: mpsc::Receiver<Waiting>) -> JoinSet<()> {
     let writer = Arc::clone(core);
-    let write = move |command, time| {
-        let core = Arc::clone(&writer);
-        async move { core.write_here(command, time).await }
-    };
     let mut tasks = JoinSet::new();
-    tasks.spawn(elect::run(Arc::clone(core), closing.clone()));
-    tasks.spawn(reconciler::run(Arc::clone(core), closing.clone()));
-    tasks.spawn(join::run(Arc::clone(core), closing.clone()));
-    tasks.spawn(join::look_for_the_first_group(Arc::clone(core), closing.clone()));
-    tasks.spawn(renewals::run(queue, closing.clone(), write));
-    tasks.spawn(shares::run(Arc::clone(core), closing.clone()));
-    tasks.spawn(hand_over::run(Arc::clone(core), closing.clone()));
-    tasks.spawn(watch_changes(Arc::clone(core), count, closing.clone()));
+    tasks.spawn(elect::run(Arc::clone(core)));
+    tasks.spawn(reconciler::run(Arc::clone(core)));
+    tasks.spawn(join::run(Arc::clone(core)));
+    tasks.spawn(join::look_for_the_first_group(Arc::clone(core)));
+    tasks.spawn(async move { renewals::run(queue, |command, time| writer.write_here(command, time)).await });
+    tasks.spawn(shares::run(Arc::clone(core)));
+    tasks.spawn(hand_over::run(Arc::clone(core)));
+    tasks.spawn(watch_changes(Arc::clone(core)));
     tasks
-}
-
-impl std::fmt::Debug for Replica {
-    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        f.debug_struct("Replica").field("me", &self.core.me).finish_non_exhaustive()
-    }
 }
 
 impl Deref for Replica {
     type Target = ReplicaHandle;
 
     fn deref(&self) -> &ReplicaHandle {
-        &self.handle
+        &self.core
     }
 }
 
@@ -365,38 +339,23 @@ fn stopped(error: impl std::fmt::Display) -> RaftError {
     RaftError::Core(error.to_string())
 }
 
-/// Counts changes, and notices when the core ends by itself.
-async fn watch_changes(core: Arc<Core>, count: watch::Sender<u64>, closing: CancellationToken) {
-    let mut metrics = core.raft.metrics();
-    let (mut view, mut problem, mut fatal) =
-        (core.view.clone(), core.join_problem.subscribe(), core.fatal.subscribe());
+/// Announces changes, and notices when the core ends by itself.
+async fn watch_changes(core: Arc<Core>) {
+    let (mut metrics, mut view) = (core.raft.metrics(), core.views());
     loop {
         let now = core.metrics();
         if let Err(error) = &now.running_state {
             core.fail(Fatal::Core(error.to_string()));
         }
         core.note_majority(&now);
-        count.send_modify(|count| *count += 1);
-        let goes_on = tokio::select! {
-            () = closing.cancelled() => false,
-            changed = metrics.changed() => {
-                if changed.is_err() {
-                    core.fail(Fatal::Core("it ended".to_owned()));
-                }
-                changed.is_ok()
-            }
-            changed = view.changed() => {
-                if changed.is_err() && !closing.is_cancelled() {
-                    core.fail(why_nothing_is_applied(&core).await);
-                }
-                changed.is_ok()
-            }
-            changed = problem.changed() => changed.is_ok(),
-            changed = fatal.changed() => changed.is_ok(),
-        };
-        if !goes_on {
-            count.send_modify(|count| *count += 1);
-            return;
+        core.changes.send_replace(());
+        tokio::select! {
+            changed = metrics.changed() => if changed.is_err() {
+                return core.fail(Fatal::Core("it ended".to_owned()));
+            },
+            changed = view.changed() => if changed.is_err() {
+                return core.fail(why_nothing_is_applied(&core).await);
+            },
         }
     }
 }

@@ -7,7 +7,8 @@ use std::future::Future;
 use std::io;
 use std::time::Duration;
 
-use erlmcp_storage::StorageError;
+use erlmcp_storage::{Done, StorageError};
+use tokio::sync::oneshot;
 use tokio_util::sync::CancellationToken;
 
 /// Time to wait before the next attempt on a full disk.
@@ -23,6 +24,16 @@ pub(crate) struct Room {
 impl Room {
     pub(crate) fn new(closing: CancellationToken) -> Self {
         Self { closing }
+    }
+
+    /// Repeats `write` like [`Room::wait`], then waits until it is on the disk.
+    pub(crate) async fn durably(&self, write: impl Fn(Done) -> Result<(), StorageError>) -> io::Result<()> {
+        let attempt = || {
+            let (tell, synced) = oneshot::channel();
+            std::future::ready(write(Box::new(move |result| drop(tell.send(result)))).map(|()| synced))
+        };
+        let synced = self.wait(attempt).await?;
+        synced.await.unwrap_or(Err(StorageError::Closed)).map_err(io::Error::other)
     }
 
     /// The outcome of the first `attempt` that a full disk does not refuse.

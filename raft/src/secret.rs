@@ -87,10 +87,10 @@ impl ClusterSecret {
         if let Some(dir) = path.parent() {
             fs::create_dir_all(dir).map_err(|error| fail("cannot make its directory", error))?;
         }
-        let text = format!("{}:{}\n", random_hex::<8>()?, random_hex::<32>()?);
+        let text = format!("{}:{}\n", random_hex::<8>(), random_hex::<32>());
         // Written completely before it gets its name, so that a second `init` at the same time cannot read
         // half of it.
-        let draft = PathBuf::from(format!("{}.{}", path.display(), random_hex::<4>()?));
+        let draft = PathBuf::from(format!("{}.{}", path.display(), random_hex::<4>()));
         let mut file = fs::OpenOptions::new()
             .write(true)
             .create_new(true)
@@ -145,15 +145,15 @@ pub(crate) fn unhex(text: &str) -> Option<Vec<u8>> {
     HEXLOWER_PERMISSIVE.decode(text.as_bytes()).ok()
 }
 
-/// Random bytes of the operating system.
-pub(crate) fn random_bytes<const N: usize>() -> Result<[u8; N], RaftError> {
+/// Random bytes from the operating system. On Linux this call waits and does not fail.
+pub(crate) fn random_bytes<const N: usize>() -> [u8; N] {
     let mut bytes = [0; N];
-    SystemRandom::new().fill(&mut bytes).map_err(|_| RaftError::Random)?;
-    Ok(bytes)
+    assert!(SystemRandom::new().fill(&mut bytes).is_ok(), "the operating system returned no random numbers");
+    bytes
 }
 
-fn random_hex<const N: usize>() -> Result<String, RaftError> {
-    Ok(HEXLOWER.encode(&random_bytes::<N>()?))
+pub(crate) fn random_hex<const N: usize>() -> String {
+    HEXLOWER.encode(&random_bytes::<N>())
 }
 
 #[cfg(test)]

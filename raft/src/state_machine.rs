@@ -16,7 +16,7 @@ use openraft::storage::{EntryResponder, RaftStateMachine};
 use openraft::{EntryPayload, OptionalSend, RaftSnapshotBuilder};
 use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
-use tokio::sync::{oneshot, watch};
+use tokio::sync::watch;
 
 use crate::error::RaftError;
 use crate::room::Room;
@@ -221,16 +221,7 @@ impl RaftStateMachine<TypeConfig> for StateMachine {
         self.applied = meta.last_log_id;
         self.membership = meta.last_membership.clone();
         let entries = self.entries()?;
-        let write = || {
-            let (tell, synced) = oneshot::channel();
-            let done = Box::new(move |result: Result<(), StorageError>| drop(tell.send(result)));
-            ready(self.store.replace_state(entries.clone(), done).map(|()| synced))
-        };
-        let synced = self.room.wait(write).await?;
-        match synced.await {
-            Ok(result) => result.map_err(io::Error::other)?,
-            Err(_) => return Err(io::Error::other("the store closed before the snapshot was durable")),
-        }
+        self.room.durably(|done| self.store.replace_state(entries.clone(), done)).await?;
         self.publish();
         Ok(())
     }

@@ -2,17 +2,20 @@
 //!
 //! Local knowledge: a follower shows what it has applied and how far it is behind.
 
-use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::atomic::Ordering;
 
 use erlmcp_ledger::{Incarnation, NodeId};
 use erlmcp_storage::StoreHealth;
 use openraft::ServerState;
 use serde::{Deserialize, Serialize};
 
+use crate::clock::millis;
 use crate::core::{Core, Fatal};
 use crate::membership::voters_for;
+use crate::peer_auth::TurnedAway;
 use crate::reconciler::{lag, silent_for};
 use crate::types::Metrics;
+use crate::view::View;
 
 /// Part that a node has in its group.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize)]
@@ -62,24 +65,10 @@ pub struct PeerStatus {
 pub struct Formation {
     /// Members that joined.
     pub members: u64,
-    /// Members with which the cluster starts.
-    pub expected: u64,
-    /// That many have joined, and enough of them vote.
+    /// All expected nodes have joined, and enough of them vote.
     pub complete: bool,
     /// `forming 2/4`, or `formed`.
     pub text: String,
-}
-
-/// Requests that the peer port turned away since the start; see [`crate::PeerCounts`].
-#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(default)]
-pub struct TurnedAway {
-    /// Connections without a signed request in time, or in favour of newer ones.
-    pub strangers: u64,
-    /// Requests with a wrong signature, time or receiver, or received twice.
-    pub unproven: u64,
-    /// Requests for which the budget of nonces was full.
-    pub nonces_full: u64,
 }
 
 /// The store of this node.
@@ -166,8 +155,9 @@ const SLOW_US: u64 = 1_000_000;
 const HANGING_US: u64 = 5_000_000;
 
 impl Core {
-    /// See [`crate::ReplicaHandle::leaderless_ms`].
-    pub(crate) fn leaderless_ms(&self) -> Option<u64> {
+    /// Milliseconds since this node last had contact with a leader that has a majority; `None`: never since
+    /// the start.
+    pub fn leaderless_ms(&self) -> Option<u64> {
         let metrics = self.metrics();
         self.note_majority(&metrics);
         let leader_ms = if metrics.state.is_leader() { 0 } else { self.leader_silent_ms()? };
@@ -176,20 +166,17 @@ impl Core {
 
     /// Whether this node has heard lately of a leader with a majority.
     pub(crate) fn hears_majority(&self) -> bool {
-        let silence_ms = u64::try_from(self.timing.silence().as_millis()).unwrap_or(u64::MAX);
-        self.leaderless_ms().is_some_and(|ms| ms < silence_ms)
+        self.leaderless_ms().is_some_and(|ms| ms < millis(self.timing.silence()))
     }
 
     /// Gathers the status; reads sizes from the disk.
-    pub(crate) fn status(&self) -> ReplicaStatus {
+    /// State of the replica. Reads sizes from the disk.
+    pub fn status(&self) -> ReplicaStatus {
         let metrics = self.metrics();
         let membership = metrics.membership_config.membership();
         let index = |id: &Option<crate::types::LogId>| id.map_or(0, |id| id.index());
         let committed = index(&metrics.local_committed).max(index(&metrics.cluster_committed));
-        let (applied, share_entries) = {
-            let view = self.view.borrow();
-            (view.applied, view.share_entries)
-        };
+        let View { applied, share_entries, .. } = *self.view();
         let is_leader = metrics.state.is_leader();
         let leader_contact_ms = if is_leader { Some(0) } else { self.leader_silent_ms() };
         let quorum_ok = self.hears_majority() && metrics.current_leader.is_some();
@@ -197,7 +184,7 @@ impl Core {
         ReplicaStatus {
             node: self.id(),
             incarnation: self.me.incarnation,
-            cluster_id: self.cluster_id.clone(),
+            cluster_id: self.started_as.cluster_id.clone(),
             role: self.role(&metrics),
             leader: metrics.current_leader,
             term: metrics.current_term,
@@ -217,9 +204,9 @@ impl Core {
             committed_at_start: self.majority.begin(),
             peers: self.peers(&metrics, quorum_ok),
             formation: self.formation(&metrics),
-            join_problem: self.join_problem.borrow().clone(),
+            join_problem: self.join_problem.lock().clone(),
             store: self.store_status(),
-            turned_away: self.turned_away(),
+            turned_away: *self.client.auth.turned_away.lock(),
             problems: self.problems(),
         }
     }
@@ -261,18 +248,8 @@ impl Core {
         }
     }
 
-    fn turned_away(&self) -> TurnedAway {
-        let counts = self.client.auth().counts();
-        let of = |count: &AtomicU64| count.load(Ordering::Relaxed);
-        TurnedAway {
-            strangers: of(&counts.strangers),
-            unproven: of(&counts.unproven),
-            nonces_full: of(&counts.nonces_full),
-        }
-    }
-
     pub(crate) fn role(&self, metrics: &Metrics) -> Role {
-        match &*self.fatal.borrow() {
+        match self.fatal.get() {
             Some(Fatal::Removed(_)) => return Role::Removed,
             Some(_) => return Role::Failed,
             None => {}
@@ -295,11 +272,8 @@ impl Core {
         let peers = others.map(|(id, member)| {
             let contact = silent_for(metrics, *id);
             // Without a leader each voter asks the others for their vote.
-            let answers = || {
-                self.answers
-                    .silent_ms(*id)
-                    .is_some_and(|ms| u128::from(ms) < 2 * self.timing.silence().as_millis())
-            };
+            let answered_ms = self.links().raft_answered_ms(*id);
+            let answers = answered_ms.is_some_and(|ms| self.clock.since(ms) < 2 * self.timing.silence());
             let is_asked = !quorum_ok && voters.contains(&self.id()) && voters.contains(id);
             PeerStatus {
                 id: *id,
@@ -309,11 +283,11 @@ impl Core {
                 voter: voters.contains(id),
                 draining: member.draining,
                 lag: lag(metrics, *id),
-                last_contact_ms: contact.map(|time| u64::try_from(time.as_millis()).unwrap_or(u64::MAX)),
+                last_contact_ms: contact.map(millis),
                 healthy: if is_leader {
                     Some(contact.is_some_and(|time| time < self.timing.silence()))
                 } else {
-                    is_asked.then(answers)
+                    is_asked.then_some(answers)
                 },
             }
         });
@@ -329,7 +303,7 @@ impl Core {
         }
         let complete = !self.awaits_nodes.load(Ordering::Relaxed) && voters >= voters_for(members);
         let text = if complete { "formed".to_owned() } else { format!("forming {members}/{expected}") };
-        Formation { members: members as u64, expected, complete, text }
+        Formation { members: members as u64, complete, text }
     }
 
     fn store_status(&self) -> StoreStatus {

@@ -4,6 +4,7 @@ use std::time::Duration;
 
 use openraft::{Config, SnapshotPolicy};
 
+use crate::clock::millis;
 use crate::error::RaftError;
 
 /// The longest wait for an entry to be committed, unless the caller sets a shorter one. To write it again
@@ -80,10 +81,6 @@ impl Timing {
         };
         config.validate().map_err(|error| RaftError::Settings(error.to_string()))
     }
-}
-
-fn millis(time: Duration) -> u64 {
-    u64::try_from(time.as_millis()).unwrap_or(u64::MAX)
 }
 
 #[cfg(test)]

@@ -46,7 +46,7 @@ async fn two() -> Two {
     let me = NodeTag::from(&identity);
     let replica = Replica::start(replica_for_tests::options(dir.path(), identity, &secret)).await.unwrap();
     let founded = |view: &std::sync::Arc<crate::View>| view.ledger.cluster_id().is_some();
-    tokio::time::timeout(TIME, replica.view().wait_for(founded)).await.unwrap().unwrap();
+    tokio::time::timeout(TIME, replica.views().wait_for(founded)).await.unwrap().unwrap();
     let client = PeerClient::new(PeerAuth::new(secret, tag(2), PeerClock::start()));
     let target = Target { address: replica.peer_address().to_string(), node: Some(me) };
     Two { replica, client, target, _dir: dir }
@@ -58,7 +58,7 @@ impl Two {
         let body = Bytes::from(serde_json::to_vec(message).unwrap());
         match self.client.post(&self.target, PeerChannel::Control, path, body, TIME).await {
             Ok(_) => None,
-            Err(PeerError::Refused { code, status, .. }) => Some((code, status)),
+            Err(PeerError::Refused { refusal, .. }) => Some((refusal.code, refusal.status)),
             Err(other) => panic!("{other}"),
         }
     }
@@ -101,7 +101,7 @@ async fn a_node_joins_only_in_the_life_that_signs() {
     let two = two().await;
     let (code, status) = two.refusal(JOIN, &join(Incarnation::new(77))).await.unwrap();
     assert_eq!((code.as_str(), status), ("unreadable", StatusCode::BAD_REQUEST));
-    assert!(!two.replica.view().borrow().ledger.members().contains_key(&2));
+    assert!(!two.replica.view().ledger.members().contains_key(&2));
     assert_eq!(two.refusal(JOIN, &join(tag(2).incarnation)).await, None);
     two.replica.stop_at_once().await.unwrap();
 }

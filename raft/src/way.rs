@@ -4,6 +4,7 @@
 //! others who leads: its own core may be waiting for the disk while they have elected another one. If the
 //! leader does not answer here although others reach it, one of them passes the request on.
 
+use std::collections::BTreeMap;
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -16,8 +17,9 @@ use serde_json::value::RawValue;
 use crate::core::Core;
 use crate::hello::{HELLO, Hello};
 use crate::node_tag::NodeTag;
-use crate::peer_client::{PeerChannel, Target};
+use crate::peer_client::{PeerChannel, Target, unreachable};
 use crate::peer_error::{LeaderHint, PeerError};
+use crate::peer_server::to_body;
 
 /// Path of a request that the receiver passes on to the leader.
 pub(crate) const PASS: &str = "/peer/v2/pass";
@@ -52,18 +54,14 @@ pub(crate) struct Passed {
 impl Core {
     /// How to reach the leader; `None` if no member knows who leads.
     pub(crate) async fn way(&self) -> Option<Way> {
-        let leader = match self.known_leader() {
-            Some(leader) => Some(leader),
-            None => self.ask_who_leads().await.or_else(|| self.leader()),
-        };
-        let leader = match leader {
+        let leader = match self.find_leader().await.or_else(|| self.leader()) {
             Some(leader) if leader.id != self.id() => leader,
             _ => return self.is_leader().then_some(Way::Here),
         };
         if self.links().reaches(leader.id) {
             return Some(Way::Direct(leader.target()));
         }
-        let others = self.members().into_iter().filter(|(node, _)| *node != leader.id);
+        let others = self.others().into_iter().filter(|(node, _)| *node != leader.id);
         let mut helpers: Vec<Target> =
             others.filter(|(node, _)| self.links().reaches(*node)).map(|(_, target)| target).collect();
         if helpers.is_empty() {
@@ -79,8 +77,19 @@ impl Core {
         self.leader().filter(|_| self.hears_majority())
     }
 
+    /// The leader that this node knows, or else the one that the others name.
+    async fn find_leader(&self) -> Option<LeaderHint> {
+        if let Some(leader) = self.known_leader() { Some(leader) } else { self.ask_who_leads().await }
+    }
+
+    /// Asks `target` for its cluster and its leader.
+    pub(crate) async fn greet(&self, target: Target, time: Duration) -> Option<Hello> {
+        let answer = self.client.post(&target, PeerChannel::Control, HELLO, Bytes::new(), time).await;
+        serde_json::from_slice(&answer.ok()?).ok()
+    }
+
     /// The member `node` as a target that only this very node may answer.
-    pub(crate) fn target(&self, node: NodeId) -> Option<Target> {
+    pub fn target(&self, node: NodeId) -> Option<Target> {
         let view = self.view();
         let member = view.ledger.members().get(&node)?;
         let tag = NodeTag { id: node, incarnation: member.incarnation };
@@ -88,19 +97,16 @@ impl Core {
     }
 
     /// The other members.
-    fn members(&self) -> Vec<(NodeId, Target)> {
-        let nodes: Vec<NodeId> = self.view().ledger.members().keys().copied().collect();
-        let others = nodes.into_iter().filter(|node| *node != self.id());
-        others.filter_map(|node| Some((node, self.target(node)?))).collect()
+    pub fn others(&self) -> BTreeMap<NodeId, Target> {
+        let view = self.view();
+        let others = view.ledger.members().keys().filter(|node| **node != self.id());
+        others.filter_map(|node| Some((*node, self.target(*node)?))).collect()
     }
 
     /// Asks the other members. The word of the leader counts at once, otherwise that of the newest term.
     pub(crate) async fn ask_who_leads(&self) -> Option<LeaderHint> {
-        let ask = |(_, target): (NodeId, Target)| async move {
-            let asked = self.client.post(&target, PeerChannel::Control, HELLO, Bytes::new(), ASK_TIME);
-            serde_json::from_slice::<Hello>(&asked.await.ok()?).ok()
-        };
-        let mut answers: FuturesUnordered<_> = self.members().into_iter().map(ask).collect();
+        let ask = |target| self.greet(target, ASK_TIME);
+        let mut answers: FuturesUnordered<_> = self.others().into_values().map(ask).collect();
         let mut newest: Option<(u64, LeaderHint)> = None;
         while let Some(answer) = answers.next().await {
             let Some(Hello { term, leader: Some(leader), leads, .. }) = answer else { continue };
@@ -135,25 +141,21 @@ impl Core {
         let (target, path, body) = match way {
             Way::Direct(target) => (target, path, body),
             Way::Through(target) => (target, PASS, Passed::to_body(path, &body, None)),
-            Way::Here => return Err(unreachable("this node", "it leads itself")),
+            Way::Here => return Err(unreachable("this node", "it leads itself".to_owned())),
         };
         self.client.post(target, PeerChannel::Control, path, body, time).await
     }
 
     /// Resolves when another node leads, or the leader no longer answers this one, so that the answer to an
     /// earlier request may never come. A late answer alone does not count: the leader's disk may be slow.
-    pub(crate) async fn way_changed(&self) {
+    pub async fn way_changed(&self) {
         let Some(before) = self.leader().map(|leader| leader.id) else {
             return std::future::pending().await;
         };
         let had_answers = self.links().reaches(before);
         loop {
             tokio::time::sleep(LOOK_PAUSE).await;
-            let leader = match self.known_leader() {
-                Some(leader) => Some(leader),
-                None => self.ask_who_leads().await,
-            };
-            let is_other = leader.is_some_and(|leader| leader.id != before);
+            let is_other = self.find_leader().await.is_some_and(|leader| leader.id != before);
             if is_other || had_answers && !self.links().reaches(before) {
                 return;
             }
@@ -165,12 +167,6 @@ impl Passed {
     /// As the body of a request.
     pub(crate) fn to_body(path: &str, body: &[u8], from: Option<NodeTag>) -> Bytes {
         let body = serde_json::from_slice(body).unwrap_or_default();
-        let passed = Passed { path: path.to_owned(), body, from: from.map(|from| from.to_string()) };
-        // Strings and JSON: serialisation cannot fail.
-        serde_json::to_vec(&passed).unwrap_or_default().into()
+        to_body(&Passed { path: path.to_owned(), body, from: from.map(|from| from.to_string()) })
     }
-}
-
-fn unreachable(address: &str, problem: &str) -> PeerError {
-    PeerError::Unreachable { address: address.to_owned(), problem: problem.to_owned() }
 }

@@ -16,7 +16,7 @@ use crate::api::{BudgetEntry, BudgetNode, BudgetReport, Rate, SetBudget, UPSTREA
 
 /// `GET /cluster/budget`.
 pub(super) async fn show(State(admin): State<Arc<Admin>>) -> Json<WithNodes<BudgetReport>> {
-    let ledger = admin.source.replica.view().borrow().ledger.clone();
+    let ledger = admin.source.replica.view().ledger.clone();
     admin.source.nodes().beside(report(&admin, &ledger), &[Group::Messages])
 }
 

@@ -18,7 +18,7 @@ impl StatusSource {
     pub(super) fn measured(&self, replica: &ReplicaStatus) -> &Arc<Register> {
         let figures = self.recorder.figures();
         let gate = self.gate.in_numbers();
-        let view = self.replica.view().borrow().clone();
+        let view = self.replica.view();
         let now_ms = clock::monotonic_ms();
         let others = replica.peers.iter().filter(|peer| self.cluster.heard(peer.id, now_ms).is_gone);
         let first_term = *self.first_term.get_or_init(|| replica.term);

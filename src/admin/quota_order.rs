@@ -27,7 +27,7 @@ const STEP_TIME: Duration = Duration::from_secs(5);
 /// `GET /cluster/quota`.
 pub(super) async fn show(State(admin): State<Arc<Admin>>) -> Json<WithNodes<QuotaReport>> {
     let replica = &admin.source.replica;
-    let view = replica.view().borrow().clone();
+    let view = replica.view();
     let here = quota::report(&view.ledger, &replica.renewed_ago_ms());
     // The report has its own list of nodes.
     Json(WithNodes { here, cluster: admin.source.nodes().sums(&[Group::Connections]), nodes: None })
@@ -40,7 +40,7 @@ pub(super) async fn set(
     Order(order): Order<SetQuota>,
 ) -> Response {
     let replica = &admin.source.replica;
-    let before = replica.view().borrow().ledger.limits().clone();
+    let before = replica.view().ledger.limits().clone();
     let wanted = match wanted(&before, &order) {
         Ok(wanted) => wanted,
         Err(why) => return refuse(StatusCode::BAD_REQUEST, &why),
@@ -120,7 +120,7 @@ pub(super) async fn wait_applied(
     index: u64,
     command: &str,
 ) -> Result<Arc<Ledger>, Response> {
-    let mut views = source.replica.view();
+    let mut views = source.replica.views();
     let applied = views.wait_for(|view| view.applied >= index);
     match tokio::time::timeout(STEP_TIME, applied).await {
         Ok(Ok(view)) => Ok(view.ledger.clone()),

@@ -68,7 +68,7 @@ impl StatusSource {
     /// The reasons why new clients should use another node; empty means ready. Health checks need only this.
     #[must_use]
     pub fn not_ready_because(&self) -> Vec<NotReady> {
-        self.reasons(&self.replica.status(), &self.replica.view().borrow().clone())
+        self.reasons(&self.replica.status(), &self.replica.view())
     }
 
     pub(super) fn reasons(&self, replica: &ReplicaStatus, view: &View) -> Vec<NotReady> {
@@ -154,7 +154,7 @@ impl StatusSource {
     /// The status now, and the members from which its sums were made.
     pub(super) fn status_and_nodes(&self) -> (Status, Nodes) {
         let replica = self.replica.status();
-        let view = self.replica.view().borrow().clone();
+        let view = self.replica.view();
         let reasons = self.reasons(&replica, &view);
         let not_ready_because: Vec<String> = reasons.iter().map(ToString::to_string).collect();
         let nodes = Nodes::now(self, &replica);
@@ -246,7 +246,7 @@ impl StatusSource {
     }
 
     pub(super) fn members(&self, replica: &ReplicaStatus) -> Vec<Member> {
-        let draining = is_draining(&self.replica.view().borrow(), replica.node);
+        let draining = is_draining(&self.replica.view(), replica.node);
         let own = Member {
             id: replica.node,
             role: Standing::of(replica.voters.contains(&replica.node)),

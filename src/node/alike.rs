@@ -8,8 +8,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use erlmcp_raft::{PeerChannel, PeerReply, PeerRoutes, ReplicaHandle};
-use futures_util::FutureExt;
+use erlmcp_raft::{PeerChannel, PeerRoutes, ReplicaHandle, to_body};
 use parking_lot::Mutex;
 
 use crate::clock;
@@ -40,12 +39,12 @@ struct AlikeInner {
 impl Alike {
     /// `routes` with the answer for other nodes.
     pub(super) fn routes(&self) -> PeerRoutes {
-        let alike = self.clone();
-        let answer = move |_| {
-            let own = alike.fingerprints();
-            async move { PeerReply::json(&own) }.boxed()
-        };
-        PeerRoutes::default().post(PATH, 0, answer)
+        PeerRoutes::default().post(
+            PATH,
+            0,
+            self,
+            |alike, _| async move { Ok(to_body(&alike.fingerprints())) },
+        )
     }
 
     fn fingerprints(&self) -> Fingerprints {
@@ -63,14 +62,12 @@ impl Alike {
     /// Compares `upstreams` with those of the other members until the node stops.
     pub(super) async fn watch(self, upstreams: Arc<Upstreams>, replica: ReplicaHandle) {
         *self.0.own.lock() = Some(upstreams);
-        let client = replica.peer_client();
+        let client = &replica.client;
         loop {
             tokio::time::sleep(COMPARE_EVERY).await;
-            let me = replica.status().node;
-            let members: Vec<u64> = replica.view().borrow().ledger.members().keys().copied().collect();
-            self.0.others.lock().retain(|node, _| members.contains(node));
-            for node in members.into_iter().filter(|node| *node != me) {
-                let Some(target) = replica.target(node) else { continue };
+            let members = replica.others();
+            self.0.others.lock().retain(|node, _| members.contains_key(node));
+            for (node, target) in members {
                 let asked = client.post(&target, PeerChannel::Control, PATH, Bytes::new(), ANSWER_TIME).await;
                 let theirs =
                     asked.ok().and_then(|answer| serde_json::from_slice::<Fingerprints>(&answer).ok());

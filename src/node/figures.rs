@@ -3,8 +3,7 @@
 use std::sync::Arc;
 
 use bytes::Bytes;
-use erlmcp_raft::{PeerChannel, PeerReply, PeerRoutes, View};
-use futures_util::FutureExt;
+use erlmcp_raft::{PeerChannel, PeerRoutes, View, to_body};
 use futures_util::future::join_all;
 
 use crate::admin::StatusSource;
@@ -17,39 +16,31 @@ const BYTES_MAX: usize = 64 * 1024;
 
 /// `routes` with the one on which figures of other nodes arrive.
 pub(super) fn routes(routes: PeerRoutes, cluster: &ClusterFigures) -> PeerRoutes {
-    let cluster = cluster.clone();
-    routes.post(PATH, BYTES_MAX, move |request| {
-        if let Ok(message) = serde_json::from_slice(&request.body) {
-            cluster.note(request.from.id, clock::monotonic_ms(), message);
-        }
-        async { PeerReply::json(&()) }.boxed()
+    routes.post(PATH, BYTES_MAX, cluster, |cluster, request| async move {
+        cluster.note(request.from.id, clock::monotonic_ms(), request.read()?);
+        Ok(to_body(&()))
     })
 }
 
 /// Sends the figures at each interval until the node stops.
 pub(super) async fn send(source: Arc<StatusSource>) {
-    let (replica, client) = (&source.replica, source.replica.peer_client());
+    let (replica, client) = (&source.replica, &source.replica.client);
     let interval = source.cluster.interval();
     let members = |view: &View| view.ledger.members().keys().copied().collect::<Vec<u64>>();
-    let mut view = replica.view();
+    let mut view = replica.views();
     loop {
         let now = members(&view.borrow());
         source.cluster.retain(&now);
-        let me = replica.identity().node_id;
-        let others: Vec<u64> = now.iter().copied().filter(|node| *node != me).collect();
+        let others = replica.others();
         // A new member gets them at once.
         let has_ended = async {
             let changed = view.wait_for(|view| members(view) != now);
             matches!(tokio::time::timeout(interval, changed).await, Ok(Err(_)))
         };
         let message = if others.is_empty() { Bytes::new() } else { encode(source.figures_message()) };
-        let targets: Vec<_> = others.into_iter().filter_map(|node| replica.target(node)).collect();
         // A node that does not answer gets the next message.
-        let sent = join_all(
-            targets
-                .iter()
-                .map(|target| client.post(target, PeerChannel::Control, PATH, message.clone(), interval)),
-        );
+        let send = |target| client.post(target, PeerChannel::Control, PATH, message.clone(), interval);
+        let sent = join_all(others.values().map(send));
         if tokio::join!(has_ended, sent).0 {
             return;
         }
@@ -57,19 +48,18 @@ pub(super) async fn send(source: Arc<StatusSource>) {
 }
 
 fn encode(mut message: FiguresMessage) -> Bytes {
-    let text = |message: &FiguresMessage| serde_json::to_vec(message).unwrap_or_default();
-    let mut bytes = text(&message);
+    let mut bytes = to_body(&message);
     if bytes.len() > BYTES_MAX {
         message.report.shrink(bytes.len() - BYTES_MAX);
-        bytes = text(&message);
+        bytes = to_body(&message);
     }
     if bytes.len() > BYTES_MAX {
         // The names of tools and upstreams alone are too long.
         message.report.series.clear();
         message.report.spans.clear();
-        bytes = text(&message);
+        bytes = to_body(&message);
     }
-    bytes.into()
+    bytes
 }
 
 #[cfg(test)]

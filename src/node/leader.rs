@@ -27,14 +27,14 @@ pub(super) async fn watch(replica: ReplicaHandle, election_max_ms: u64) {
             Some(ms) => ms > 2 * election_max_ms,
             None => clock::monotonic_ms() > began_ms + START_MS,
         };
-        let view = replica.view().borrow().clone();
+        let view = replica.view();
         // A node that has not joined logs its attempts.
         if is_silent == is_lost || view.ledger.members().len() < 2 {
             continue;
         }
         is_lost = is_silent;
         if is_lost {
-            tracing::warn!("{}", lost(&view, replica.identity().node_id, leaderless_ms.is_none()));
+            tracing::warn!("{}", lost(&view, replica.id(), leaderless_ms.is_none()));
         } else {
             tracing::info!("the cluster has a leader again");
         }

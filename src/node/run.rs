@@ -95,7 +95,7 @@ async fn run_node(launch: Launch, bound: Bound, control: &Handle) -> Result<(), 
     let telemetry = Telemetry::start(config, &source, control, &ending.drain)?;
     let mut tasks = JoinSet::new();
     tasks.spawn(sample(source.clone(), ending.drain.clone()));
-    let following = drain::follow(config.node_id, replica.handle().view(), ending.state.clone());
+    let following = drain::follow(config.node_id, replica.handle().views(), ending.state.clone());
     let watching = leader::watch(replica.handle(), config.sections.raft.election_max_ms);
     let parts = Parts {
         service,
@@ -143,7 +143,7 @@ async fn run_node(launch: Launch, bound: Bound, control: &Handle) -> Result<(), 
 /// locked by now.
 fn keep_share(launch: &Launch, replica: &Replica, ceiling: u32, control: &Handle) -> (Gate, ShareKeeper) {
     let (config, share) = (&launch.config, ShareKeeper::default());
-    let identity = options::quota_identity(launch, &replica.identity());
+    let identity = options::quota_identity(launch, &replica.started_as);
     let file = KeptFile::new(&config.node_dir, identity.incarnation);
     let gate = Gate::new(Settings { identity, kept: file.read(), ceiling }, Arc::default());
     let configured = options::limits(config);
@@ -312,7 +312,7 @@ mod tests {
         let port = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
         let options = options::replica(&launch, identity, secret, port, Default::default());
         let replica = Replica::start(options).await.unwrap();
-        replica.view().wait_for(|view| !view.ledger.members().is_empty()).await.unwrap();
+        replica.views().wait_for(|view| !view.ledger.members().is_empty()).await.unwrap();
 
         let never_run = Builder::new_current_thread().build().unwrap();
         let (gate, _share) = keep_share(&launch, &replica, 10, never_run.handle());

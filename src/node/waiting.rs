@@ -3,8 +3,7 @@
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
-use erlmcp_raft::{ClusterSecret, PeerRoutes, ReplicaHandle};
-use futures_util::FutureExt as _;
+use erlmcp_raft::{ClusterSecret, PeerRoutes, ReplicaHandle, to_body};
 use tokio::runtime::Handle;
 use tokio_util::task::AbortOnDropHandle;
 
@@ -39,22 +38,14 @@ impl WaitingCalls {
     /// `routes` with the one on which answers to them arrive. They are served on the runtime of this call,
     /// away from the threads of Raft.
     pub(super) fn routes(&self, routes: PeerRoutes, http: &Http) -> PeerRoutes {
-        let (waiting, data) = (self.clone(), Handle::current());
-        relay::routes(routes, http.body_bytes_max + REST_BYTES, move |relayed| {
+        let (state, bytes_max) =
+            ((self.exchange.clone(), Handle::current()), http.body_bytes_max + REST_BYTES);
+        routes.post(relay::PATH, bytes_max, &state, |(exchange, data), request| async move {
+            let lost = RelayedAnswer { messages: Vec::new(), outcome: Err(RequestStates::refusal()) };
+            let Some(exchange) = exchange.get().cloned() else { return Ok(to_body(&lost)) };
             // Given up if the other node gives up.
-            let serve = |exchange: &Arc<Exchange>| {
-                AbortOnDropHandle::new(data.spawn(exchange.clone().answer_relayed(relayed)))
-            };
-            let serving = waiting.exchange.get().map(serve);
-            async move {
-                let answer = match serving {
-                    Some(serving) => serving.await.ok(),
-                    None => None,
-                };
-                let lost = || RelayedAnswer { messages: Vec::new(), outcome: Err(RequestStates::refusal()) };
-                answer.unwrap_or_else(lost)
-            }
-            .boxed()
+            let serving = AbortOnDropHandle::new(data.spawn(exchange.answer_relayed(request.read()?)));
+            Ok(to_body(&serving.await.unwrap_or(lost)))
         })
     }
 

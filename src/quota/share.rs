@@ -51,7 +51,7 @@ impl ShareKeeper {
     /// The task of this handle; it runs until the share is given back.
     pub fn run(&self, options: ShareOptions) -> impl Future<Output = ()> + Send + 'static {
         // Done before clients are served: until the gate has seen the ledger, it refuses every message.
-        let (ledger, identity) = (options.replica.view().borrow().ledger.clone(), &options.identity);
+        let (ledger, identity) = (options.replica.view().ledger.clone(), &options.identity);
         let known = is_listed(&ledger, identity).then(|| Event::View(Outlook::of(&ledger, identity)));
         let first = known.map(|known| options.gate.handle(known)).unwrap_or_default();
         let keeper = self.clone();
@@ -75,7 +75,7 @@ impl ShareKeeper {
 }
 
 async fn keep(options: ShareOptions, keeper: ShareKeeper, first: Vec<Action>) {
-    let mut view = options.replica.view();
+    let mut view = options.replica.views();
     let (tell, mut told) = mpsc::channel(EVENTS_MAX);
     carry_out(&options, &tell, first);
     let listed = view.wait_for(|view| is_listed(&view.ledger, &options.identity));

@@ -22,7 +22,7 @@ async fn a_single_node_founds_its_group_and_takes_commands() {
     let mut cluster = formed(1).await;
     cluster.wait(1, SOON, |status| status.role == Role::Leader && status.quorum_ok).await;
     assert_eq!(cluster.node(1).propose(set_limit(77)).await.unwrap(), Receipt::Done);
-    assert_eq!(cluster.node(1).view().borrow().ledger.limits().connections, 77);
+    assert_eq!(cluster.node(1).view().ledger.limits().connections, 77);
     cluster.stop_all().await;
 }
 
@@ -125,12 +125,12 @@ async fn a_fresh_node_joins_by_snapshot_when_the_log_is_purged() {
         .wait(4, SOON, |status| status.role == Role::Learner && status.snapshot > 0 && status.lag == 0)
         .await;
     cluster.wait_limit(400).await;
-    assert_eq!(cluster.node(4).view().borrow().ledger, cluster.node(leader).view().borrow().ledger);
+    assert_eq!(cluster.node(4).view().ledger, cluster.node(leader).view().ledger);
 
     // What came by snapshot is there after a restart as well.
     cluster.kill(4).await;
     cluster.start(4).await;
-    assert_eq!(cluster.node(4).view().borrow().ledger.limits().connections, 400);
+    assert_eq!(cluster.node(4).view().ledger.limits().connections, 400);
     cluster.stop_all().await;
 }
 
@@ -205,7 +205,7 @@ async fn a_restarted_node_is_up_to_date_only_when_it_has_what_was_committed_befo
         status.committed_at_start.is_some_and(|committed| status.applied >= committed)
     };
     let behind = cluster.node(victim).status();
-    let limit = |cluster: &Cluster| cluster.node(victim).view().borrow().ledger.limits().connections;
+    let limit = |cluster: &Cluster| cluster.node(victim).view().ledger.limits().connections;
     assert!(!is_up_to_date(&behind) || limit(&cluster) == 60, "{behind:?}");
     cluster.wait(victim, SOON, is_up_to_date).await;
     assert_eq!(limit(&cluster), 60);

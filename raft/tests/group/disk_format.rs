@@ -230,7 +230,7 @@ async fn a_node_continues_from_it() {
     cluster.wait(2, SOON, |status| (status.purged, status.snapshot) == (279, 279)).await;
     let status = cluster.node(2).status();
     assert_eq!((status.incarnation, &status.voters), (before.incarnation, &vec![2]));
-    let ledger = cluster.node(2).view().borrow().ledger.entries();
+    let ledger = cluster.node(2).view().ledger.entries();
     // It may have told its new address already.
     let rest = |mut all: BTreeMap<String, String>| {
         all.remove("member/00000000000000000002");
@@ -243,6 +243,6 @@ async fn a_node_continues_from_it() {
     put(&cluster, 2, set_limit(5_555)).await;
     cluster.kill(2).await;
     cluster.start(2).await;
-    assert_eq!(cluster.node(2).view().borrow().ledger.limits().connections, 5_555);
+    assert_eq!(cluster.node(2).view().ledger.limits().connections, 5_555);
     cluster.stop_all().await;
 }

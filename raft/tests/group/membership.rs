@@ -83,7 +83,7 @@ async fn a_founder_that_was_wiped_while_all_were_down_ends_when_it_finds_its_old
 
     cluster.kill(1).await;
     cluster.start(3).await;
-    cluster.wait_limit(cluster.node(2).view().borrow().ledger.limits().connections).await;
+    cluster.wait_limit(cluster.node(2).view().ledger.limits().connections).await;
     cluster.wait(3, SOON, |status| status.leader.is_some_and(|leader| leader != 1)).await;
     cluster.stop_all().await;
 }
@@ -160,7 +160,7 @@ async fn a_dead_node_with_an_endless_share_is_removed_if_the_operator_confirms_t
     assert_eq!(replica.propose(lease).await.unwrap(), Receipt::Done);
     let opening = Opening {
         node: standby,
-        incarnation: replica.view().borrow().ledger.members()[&standby].incarnation,
+        incarnation: replica.view().ledger.members()[&standby].incarnation,
         instance: Instance::new(1),
         attempt: 1,
         previous_session: None,
@@ -191,7 +191,7 @@ async fn a_dead_node_with_an_endless_share_is_removed_if_the_operator_confirms_t
     assert!(matches!(held, AdminError::Refused(Reason::ShareHeld { connections: 100, .. })), "{held}");
     assert!(held.to_string().contains(&format!("erlmcp-node remove --id {standby} --dead --now")), "{held}");
     cluster.node(leader).remove(standby, true, true).await.unwrap();
-    let ledger = cluster.node(leader).view().borrow().ledger.clone();
+    let ledger = cluster.node(leader).view().ledger.clone();
     assert!(ledger.shares().is_empty() && !ledger.members().contains_key(&standby));
     cluster.stop_all().await;
 }
@@ -239,7 +239,7 @@ async fn a_node_that_moved_is_found_again() {
             command.ledger.members()[&mover].peer_address == address
         }
     };
-    let mut view = cluster.node(mover).view();
+    let mut view = cluster.node(mover).views();
     tokio::time::timeout(SOON, view.wait_for(is_known(&address.to_string()))).await.unwrap().unwrap();
     let command = Command::SetLimit { tenant: None, connections: Some(4) };
     cluster.node(mover).propose(command).await.unwrap();
@@ -272,7 +272,7 @@ async fn a_node_of_another_cluster_or_with_another_secret_is_refused_with_the_re
     assert_stranger(&cluster, 3, "the cluster secret differs").await;
     cluster.kill(3).await;
     fs::remove_dir_all(cluster.node_dir(3)).unwrap();
-    assert_eq!(cluster.node(1).view().borrow().ledger.members().len(), 2);
+    assert_eq!(cluster.node(1).view().ledger.members().len(), 2);
 
     cluster.secret = ours;
     cluster.start(3).await;
@@ -373,12 +373,12 @@ async fn a_wiped_node_that_remembers_no_life_replaces_none() {
     let mut cluster = formed(3).await;
     let leader = cluster.leader();
     let victim = *cluster.node(leader).status().voters.iter().find(|id| **id != leader).unwrap();
-    let known = cluster.node(leader).view().borrow().ledger.members()[&victim].incarnation;
+    let known = cluster.node(leader).view().ledger.members()[&victim].incarnation;
     cluster.kill(victim).await;
     fs::remove_dir_all(cluster.node_dir(victim)).unwrap();
     cluster.start(victim).await;
     wait_problem(&cluster, victim, &format!("erlmcp-node remove --id {victim} --dead")).await;
-    assert_eq!(cluster.node(leader).view().borrow().ledger.members()[&victim].incarnation, known);
+    assert_eq!(cluster.node(leader).view().ledger.members()[&victim].incarnation, known);
     cluster.stop_all().await;
 }
 

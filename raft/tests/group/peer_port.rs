@@ -6,10 +6,9 @@ use std::time::Duration;
 use bytes::Bytes;
 use erlmcp_ledger::Incarnation;
 use erlmcp_raft::{
-    ClusterSecret, NodeTag, PeerAuth, PeerChannel, PeerClient, PeerClock, PeerError, PeerReply, PeerRoutes,
-    PeerServer, Target,
+    ClusterSecret, NodeTag, PeerAuth, PeerChannel, PeerClient, PeerClock, PeerError, PeerRefusal,
+    PeerRequest, PeerRoutes, PeerServer, Target, to_body,
 };
-use futures_util::FutureExt as _;
 use http::StatusCode;
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::TcpStream;
@@ -28,16 +27,14 @@ fn auth(id: u64, secret: &str) -> PeerAuth {
 
 /// A server of node 2 that answers `/echo` with the sender's id and the body's length, and its target.
 fn serve() -> (PeerServer, Target) {
-    let echo = |request: erlmcp_raft::PeerRequest| {
-        async move { PeerReply::json(&(request.from.id, request.body.len())) }.boxed()
-    };
+    let echo = |(), request: PeerRequest| async move { Ok(to_body(&(request.from.id, request.body.len()))) };
     let stream = axum::Router::new().route(
         "/relay/{what}",
-        axum::routing::post(|from: axum::Extension<NodeTag>, body: String| async move {
-            format!("{} from {}", body.to_uppercase(), from.0.id)
+        axum::routing::post(|request: axum::Extension<PeerRequest>, body: String| async move {
+            format!("{} from {}", body.to_uppercase(), request.from.id)
         }),
     );
-    let routes = PeerRoutes::default().post("/echo", 10, echo).mount("/relay/", 1_000, stream);
+    let routes = PeerRoutes::default().post("/echo", 10, &(), echo).mount("/relay/", 1_000, stream);
     let listener = TcpListener::bind("127.0.0.1:0").unwrap();
     let server = PeerServer::start(listener, auth(2, SECRET), routes).unwrap();
     let target = Target { address: server.address().to_string(), node: Some(tag(2)) };
@@ -55,7 +52,7 @@ async fn post(
 
 fn code(outcome: Result<Bytes, PeerError>) -> String {
     match outcome {
-        Err(PeerError::Refused { code, .. }) => code,
+        Err(PeerError::Refused { refusal, .. }) => refusal.code,
         // The receiver cannot sign for one who holds another secret.
         Err(PeerError::Unproven { code, .. }) => format!("unproven {code}"),
         other => panic!("not refused: {other:?}"),
@@ -73,7 +70,7 @@ async fn raw(target: &Target, request: &str) -> String {
 
 /// The head of a signed request to `/echo`, for a body of two bytes.
 fn signed(body: &str) -> String {
-    let headers = auth(1, SECRET).sign("POST", "/echo", body.as_bytes(), Some(tag(2)), 0).unwrap();
+    let headers = auth(1, SECRET).sign("POST", "/echo", body.as_bytes(), Some(tag(2)), 0);
     let mut head = "POST /echo HTTP/1.1\r\nhost: x\r\ncontent-length: 2\r\n".to_owned();
     for (name, value) in &headers {
         head.push_str(&format!("{name}: {}\r\n", value.to_str().unwrap()));
@@ -149,7 +146,7 @@ async fn answers_from_another_process_on_a_dead_peers_port_are_ignored() {
         let target = stranger(format!("HTTP/1.1 {status}\r\ncontent-length: {length}\r\n\r\n{body}")).await;
         for node in [target.node, None] {
             let error = post(&client, &Target { node, ..target.clone() }, "/echo", b"").await.unwrap_err();
-            assert!(matches!(error, PeerError::Unproven { .. }) && !error.is_harmless(), "{error}");
+            assert!(matches!(error, PeerError::Unproven { .. }), "{error}");
             assert!(error.code().is_none(), "a stranger's word decides nothing: {error}");
         }
     }
@@ -240,26 +237,26 @@ async fn a_refused_connection_is_certain_failure_and_a_lost_answer_is_not() {
     let client = PeerClient::new(auth(1, SECRET));
     let closed = TcpListener::bind("127.0.0.1:0").unwrap().local_addr().unwrap().to_string();
     let outcome = post(&client, &Target { address: closed, node: None }, "/echo", b"").await.unwrap_err();
-    assert!(matches!(outcome, PeerError::Unreachable { .. }) && outcome.is_harmless(), "{outcome}");
+    assert!(matches!(outcome, PeerError::Unreachable { .. }), "{outcome}");
 
     let silent = TcpListener::bind("127.0.0.1:0").unwrap();
     let target = Target { address: silent.local_addr().unwrap().to_string(), node: None };
     let sent = client.post(&target, PeerChannel::Control, "/echo", Bytes::new(), Duration::from_millis(50));
     let outcome = sent.await.unwrap_err();
-    assert!(matches!(outcome, PeerError::Lost { .. }) && !outcome.is_harmless(), "{outcome}");
+    assert!(matches!(outcome, PeerError::Lost { .. }), "{outcome}");
 }
 
 #[tokio::test]
 async fn a_refusal_carries_its_status() {
-    let refuse = |_: erlmcp_raft::PeerRequest| {
-        async { PeerReply::refuse(StatusCode::CONFLICT, "taken", "it is taken") }.boxed()
-    };
+    let refuse = |(), _| async { Err(PeerRefusal::new(StatusCode::CONFLICT, "taken", "it is taken")) };
     let listener = TcpListener::bind("127.0.0.1:0").unwrap();
-    let routes = PeerRoutes::default().post("/no", 0, refuse);
+    let routes = PeerRoutes::default().post("/no", 0, &(), refuse);
     let server = PeerServer::start(listener, auth(2, SECRET), routes).unwrap();
     let target = Target { address: server.address().to_string(), node: None };
     let outcome = post(&PeerClient::new(auth(1, SECRET)), &target, "/no", b"").await.unwrap_err();
-    let PeerError::Refused { status, code, message, .. } = outcome else { panic!("{outcome}") };
+    let PeerError::Refused { refusal: PeerRefusal { status, code, message, .. }, .. } = outcome else {
+        panic!("{outcome}")
+    };
     assert_eq!((status, code.as_str(), message.as_str()), (StatusCode::CONFLICT, "taken", "it is taken"));
     server.stop().await;
 }

@@ -20,7 +20,7 @@ async fn formed(nodes: u64) -> Cluster {
 
 impl Cluster {
     async fn wait_ledger(&self, node: NodeId, what: &str, is_so: impl Fn(&Ledger) -> bool) {
-        let mut view = self.node(node).view();
+        let mut view = self.node(node).views();
         let arrived = view.wait_for(|view| is_so(&view.ledger));
         let arrived = tokio::time::timeout(SOON, arrived).await;
         arrived.unwrap_or_else(|_| panic!("node {node} did not see in time: {what}")).unwrap();
@@ -30,7 +30,7 @@ impl Cluster {
     async fn open(&self, node: NodeId) -> u64 {
         let is_member = |ledger: &Ledger| ledger.members().contains_key(&node);
         self.wait_ledger(node, "its member", is_member).await;
-        let incarnation = self.node(node).view().borrow().ledger.members()[&node].incarnation;
+        let incarnation = self.node(node).view().ledger.members()[&node].incarnation;
         let opening = Opening {
             node,
             incarnation,

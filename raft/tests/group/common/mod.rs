@@ -128,7 +128,7 @@ impl Cluster {
 
     pub async fn wait_limit(&self, connections: u32) {
         for (id, node) in &self.nodes {
-            let mut view = node.view();
+            let mut view = node.views();
             let arrived = view.wait_for(|view| view.ledger.limits().connections == connections);
             tokio::time::timeout(SOON, arrived)
                 .await
