@@ -19,8 +19,8 @@ pub const TASKS_EXTENSION: &str = "io.modelcontextprotocol/tasks";
 /// One task, as its server names it.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub struct TaskName {
-    /// The upstream that runs the task; `None` for the node's own providers.
-    pub upstream: Option<Arc<str>>,
+    /// The upstream that runs the task.
+    pub upstream: Arc<str>,
     /// Its id there.
     pub own: Arc<str>,
 }

@@ -47,14 +47,12 @@ impl Reloader {
     }
 }
 
-/// The node's own tools, then the upstreams.
+/// The upstreams, then the node's own tools, which must not hide a tool of an upstream.
 pub(super) fn providers(config: &Config, source: &Arc<StatusSource>) -> Vec<Arc<dyn Provider>> {
     let behind = source.upstreams.providers();
     let has_tools = behind.is_empty() || config.sections.admin.tools;
     let own = NodeTools::new(source.clone(), !behind.is_empty(), has_tools);
-    let mut providers: Vec<Arc<dyn Provider>> = vec![Arc::new(own)];
-    providers.extend(behind);
-    providers
+    behind.into_iter().chain([Arc::new(own) as Arc<dyn Provider>]).collect()
 }
 
 /// Keys and lists with different values, without those that take effect at once.

@@ -176,7 +176,7 @@ fn serve(
     let (recorder, gate) = (parts.source.recorder.clone(), parts.source.gate.clone());
     let start_wait = Duration::from_millis(config.sections.gateway.start_wait_ms);
     let router =
-        Router::start(providers, 1, start_wait, parts.task_key, recorder.figures().clone(), &ending.drain);
+        Router::start(providers, start_wait, parts.task_key, recorder.figures().clone(), &ending.drain);
     let reloader =
         Arc::new(Reloader { launch: launch.clone(), source: parts.source.clone(), router: router.clone() });
     let reloading = reloader.clone();

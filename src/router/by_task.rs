@@ -1,8 +1,7 @@
 //! Requests about tasks: finds their owner, and hides the tasks of other clients.
 //!
 //! Clients may share an upstream, which names its tasks as it likes. So clients never see these ids: they get
-//! [sealed ones](super::task_key). An id that is not sealed goes only to the node's own providers, which
-//! check it themselves, and never to an upstream.
+//! [sealed ones](super::task_key). An id that is not sealed is unknown, and reaches no upstream.
 
 use std::sync::Arc;
 
@@ -15,7 +14,7 @@ use super::shown::{show_links, with_links};
 use super::task_ids::Says;
 use super::task_key::{Purpose, TaskKey};
 use crate::mcp::{
-    CallResult, Caller, Era, Method, Provider, RawJson, RawObject, RpcError, TASKS_EXTENSION, TaskName, code,
+    CallResult, Caller, Era, Method, Provider, RawJson, RawObject, RpcError, TASKS_EXTENSION, TaskName,
     created_task, may_name_task, raw,
 };
 
@@ -32,11 +31,10 @@ impl TaskMemory {
     }
 }
 
-/// The tasks of all providers; `natives` of them, from the first, are the node's own.
+/// The tasks of all providers.
 pub(super) struct Tasks {
     pub(super) memory: Arc<TaskMemory>,
     pub(super) providers: Arc<[Arc<dyn Provider>]>,
-    pub(super) natives: usize,
 }
 
 impl Tasks {
@@ -48,7 +46,7 @@ impl Tasks {
     /// A result of the provider in `place`, with sealed task ids for this caller. A task that it creates
     /// belongs to the caller.
     pub(super) fn shown(&self, asked: &RoutedRequest<'_>, place: usize, result: RawJson) -> RawJson {
-        if place < self.natives || !may_name_task(&result) {
+        if !may_name_task(&result) {
             return result;
         }
         let Ok(mut members) = result.to_object() else { return result };
@@ -95,7 +93,9 @@ impl Tasks {
                 let result = self.providers[place].serve(&request, asked.caller, asked.responder).await?;
                 Ok(self.shown(asked, place, with_links(self.providers[place].prefix(), result)))
             }
-            id => self.ask_natives(asked, id.as_deref()).await,
+            _ if !is_known(era, method) => Err(RpcError::method_not_found(era, method)),
+            Some(id) => Err(unknown(&id)),
+            None => Err(RpcError::invalid_params("taskId is missing or not a string")),
         }
     }
 
@@ -110,42 +110,20 @@ impl Tasks {
         self.providers.iter().position(|provider| provider.name() == name)
     }
 
-    async fn ask_natives(&self, asked: &RoutedRequest<'_>, id: Option<&str>) -> CallResult {
-        let mut last = None;
-        for place in (0..self.natives).filter(|place| asked.offers_tasks(*place)) {
-            match self.providers[place].serve(asked.request, asked.caller, asked.responder).await {
-                Err(fault) if fault.code == code::INVALID_PARAMS => last = Some(fault),
-                answer => return answer,
-            }
-        }
-        let (method, era) = (&asked.request.method, asked.caller.era());
-        Err(last.unwrap_or_else(|| match id {
-            _ if !is_known(era, method) => RpcError::method_not_found(era, method),
-            Some(id) => unknown(id),
-            None => RpcError::invalid_params("taskId is missing or not a string"),
-        }))
-    }
-
-    /// The task that `id` names for this caller, to compare events with. `natives_offer`: whether an id that
-    /// is not sealed can name one at all.
-    pub(super) fn name(&self, caller: &Caller, id: &str, natives_offer: bool) -> Option<TaskName> {
-        if !TaskKey::is_sealed(id) {
-            return natives_offer.then(|| TaskName { upstream: None, own: id.into() });
-        }
+    /// The task that `id` names for this caller, to compare events with.
+    pub(super) fn name(&self, caller: &Caller, id: &str) -> Option<TaskName> {
         let (place, own) = self.open(caller, id)?;
-        Some(TaskName { upstream: Some(self.providers[place].name().into()), own: own.into() })
+        Some(TaskName { upstream: self.providers[place].name().into(), own: own.into() })
     }
 
     /// The params of a notification about `task`, with the names that this caller knows.
     pub(super) fn params_for(&self, caller: &Caller, task: &TaskName, params: &RawJson) -> RawObject {
         let mut members = params.to_object().unwrap_or_default();
-        if let Some(upstream) = &task.upstream {
-            let owner = Owner::of(caller);
-            let show = |own: &str| self.memory.key.seal(Purpose::Task, &owner, upstream, own);
-            Says::IsTask.show(&mut members, &show);
-            if let Some(prefix) = self.place(upstream).and_then(|place| self.providers[place].prefix()) {
-                show_links(prefix, &mut members);
-            }
+        let (owner, upstream) = (Owner::of(caller), &task.upstream);
+        let show = |own: &str| self.memory.key.seal(Purpose::Task, &owner, upstream, own);
+        Says::IsTask.show(&mut members, &show);
+        if let Some(prefix) = self.place(upstream).and_then(|place| self.providers[place].prefix()) {
+            show_links(prefix, &mut members);
         }
         members
     }

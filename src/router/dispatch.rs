@@ -42,23 +42,21 @@ impl Routes {
     /// See [`Router::start`](super::Router::start).
     pub(super) fn start(
         providers: Vec<Arc<dyn Provider>>,
-        natives: usize,
         start_wait: Duration,
         shared: &Shared,
         events: &broadcast::Sender<Event>,
         stop: CancellationToken,
     ) -> Arc<Routes> {
-        let legacy = follow(&providers, natives, Era::Legacy, start_wait, &stop);
-        let modern = follow(&providers, natives, Era::Modern, start_wait, &stop);
-        for (place, provider) in providers.iter().enumerate() {
+        let legacy = follow(&providers, Era::Legacy, start_wait, &stop);
+        let modern = follow(&providers, Era::Modern, start_wait, &stop);
+        for provider in &providers {
             let (name, prefix): (Arc<str>, _) = (provider.name().into(), provider.prefix().map(Arc::from));
-            let upstream = (place >= natives).then(|| name.clone());
             let (from, to) = (provider.events(), events.clone());
-            tokio::spawn(follow_events(upstream, prefix.clone(), from, to, stop.clone()));
+            tokio::spawn(follow_events(prefix.clone(), from, to, stop.clone()));
             provider.learn_names(Arc::new(ProviderNames { name, prefix, memory: shared.tasks.clone() }));
         }
         let providers: Arc<[_]> = providers.into();
-        let tasks = Tasks { memory: shared.tasks.clone(), providers: providers.clone(), natives };
+        let tasks = Tasks { memory: shared.tasks.clone(), providers: providers.clone() };
         let routes = Arc::new(Routes {
             providers,
             tasks,
@@ -120,9 +118,7 @@ impl Routes {
     /// not exist.
     #[must_use]
     pub fn task(&self, caller: &Caller, id: &str) -> Option<TaskName> {
-        let merged = self.merged(Era::Modern);
-        let natives_offer = (0..self.tasks.natives).any(|place| merged.offers_tasks(place));
-        self.tasks.name(caller, id, natives_offer)
+        self.tasks.name(caller, id)
     }
 
     /// The params of a notification about `task` as this caller may see them.
@@ -520,7 +516,7 @@ mod tests {
         let stop = CancellationToken::new();
         let all = providers.iter().map(|p| p.clone() as Arc<dyn Provider>).collect();
         (
-            Router::start(all, 0, Duration::ZERO, TaskKey::derive(b"test"), Arc::default(), &stop),
+            Router::start(all, Duration::ZERO, TaskKey::derive(b"test"), Arc::default(), &stop),
             stop.drop_guard(),
         )
     }

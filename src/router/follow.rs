@@ -5,7 +5,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use futures_util::future::{join_all, select_all};
+use futures_util::future::{join_all, select_ok};
 use tokio::sync::{SetOnce, broadcast, watch};
 use tokio_util::sync::CancellationToken;
 
@@ -23,41 +23,24 @@ pub(super) struct Followed {
 
 /// The catalogs of one era, newest of each provider.
 struct Catalogs {
-    inputs: Vec<Option<watch::Receiver<Arc<Catalog>>>>,
-    /// Kept when a provider has ended: its names must not move to another one.
+    inputs: Vec<watch::Receiver<Arc<Catalog>>>,
     newest: Vec<CatalogSource>,
-    natives: usize,
     era: Era,
 }
 
 impl Catalogs {
     fn merge(&mut self) -> Arc<Merged> {
         for (newest, input) in self.newest.iter_mut().zip(&mut self.inputs) {
-            if let Some(input) = input {
-                newest.catalog = input.borrow_and_update().clone();
-                Catalog::fit(&mut newest.catalog, self.era);
-            }
+            newest.catalog = input.borrow_and_update().clone();
+            Catalog::fit(&mut newest.catalog, self.era);
         }
-        Arc::new(Merged::of(&self.newest, self.natives))
+        Arc::new(Merged::of(&self.newest))
     }
 
     /// Returns when one has changed; false when none can change any more.
     async fn changed(&mut self) -> bool {
-        loop {
-            let changes: Vec<_> =
-                self.inputs.iter_mut().flatten().map(|input| Box::pin(input.changed())).collect();
-            if changes.is_empty() {
-                return false;
-            }
-            if let (Ok(()), _, _) = select_all(changes).await {
-                return true;
-            }
-            for input in &mut self.inputs {
-                if input.as_ref().is_some_and(|input| input.has_changed().is_err()) {
-                    *input = None;
-                }
-            }
-        }
+        let changes = self.inputs.iter_mut().map(|input| Box::pin(input.changed()));
+        changes.len() > 0 && select_ok(changes).await.is_ok()
     }
 }
 
@@ -65,7 +48,6 @@ impl Catalogs {
 /// `start_wait`.
 pub(super) fn follow(
     providers: &[Arc<dyn Provider>],
-    natives: usize,
     era: Era,
     start_wait: Duration,
     stop: &CancellationToken,
@@ -75,8 +57,8 @@ pub(super) fn follow(
         prefix: provider.prefix().map(Arc::from),
         catalog: Arc::default(),
     };
-    let inputs = providers.iter().map(|provider| Some(provider.catalog(era))).collect();
-    let mut all = Catalogs { inputs, newest: providers.iter().map(source).collect(), natives, era };
+    let inputs = providers.iter().map(|provider| provider.catalog(era)).collect();
+    let mut all = Catalogs { inputs, newest: providers.iter().map(source).collect(), era };
     let first = all.merge();
     let (catalogs, catalog) = watch::channel(first.catalog.clone());
     let (views, merged) = watch::channel(first);
@@ -107,10 +89,8 @@ pub(super) fn follow(
     Followed { merged, catalog, has_started }
 }
 
-/// Forwards the events of a provider: URIs as clients see them with its `prefix`, tasks as those of
-/// `upstream`, if it is one.
+/// Forwards the events of a provider: URIs as clients see them with its `prefix`.
 pub(super) async fn follow_events(
-    upstream: Option<Arc<str>>,
     prefix: Option<Arc<str>>,
     mut from: broadcast::Receiver<Event>,
     to: broadcast::Sender<Event>,
@@ -126,11 +106,7 @@ pub(super) async fn follow_events(
                 // Clients may have subscribed under its own name.
                 let _ = to.send(Event::ResourceUpdated { uri });
             }
-            Ok(Event::TaskChanged { mut task, method, params }) => {
-                task.upstream.clone_from(&upstream);
-                let _ = to.send(Event::TaskChanged { task, method, params });
-            }
-            Ok(Event::UpstreamStarted) => drop(to.send(Event::UpstreamStarted)),
+            Ok(event) => drop(to.send(event)),
             Err(broadcast::error::RecvError::Lagged(missed)) => {
                 tracing::warn!(
                     missed,

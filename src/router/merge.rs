@@ -54,11 +54,9 @@ pub(super) struct Merged {
 }
 
 impl Merged {
-    /// Merges `sources`, in their order. The first `natives` are the node's own: they never hide an entry of
-    /// the others.
-    pub(super) fn of(sources: &[CatalogSource], natives: usize) -> Merged {
-        let [tools, prompts, resources, templates] =
-            ListKind::ALL.map(|kind| merge_list(sources, natives, kind));
+    /// Merges `sources`, in their order. Of two entries with the same name, the first is shown.
+    pub(super) fn of(sources: &[CatalogSource]) -> Merged {
+        let [tools, prompts, resources, templates] = ListKind::ALL.map(|kind| merge_list(sources, kind));
         let annotated = tools.0.items.iter().map(|item| (item.key.clone(), header_params(&item.raw)));
         let headers = annotated.filter(|(_, params)| !params.is_empty()).collect();
         let routes = [tools.1, prompts.1, resources.1, templates.1];
@@ -152,10 +150,9 @@ struct ListRoutes {
     own: HashMap<Arc<str>, Vec<Route>>,
 }
 
-fn merge_list(sources: &[CatalogSource], natives: usize, kind: ListKind) -> (List, ListRoutes) {
+fn merge_list(sources: &[CatalogSource], kind: ListKind) -> (List, ListRoutes) {
     let (mut merged, mut routes) = (List::default(), ListRoutes::default());
-    for provider in (natives..sources.len()).chain(0..natives) {
-        let source = &sources[provider];
+    for (provider, source) in sources.iter().enumerate() {
         let list = source.catalog.list(kind);
         merged.version += list.version;
         for item in &list.items {
@@ -250,30 +247,30 @@ mod tests {
     #[test]
     fn names_depend_on_the_configuration_alone_and_own_names_lead_to_their_only_owner() {
         let node = source("node", None, &["echo"]);
-        let both = [node, source("a", Some("a"), &["echo", "x"]), source("b", Some("b"), &["x", "y"])];
-        let merged = Merged::of(&both, 1);
+        let both = [source("a", Some("a"), &["echo", "x"]), source("b", Some("b"), &["x", "y"]), node];
+        let merged = Merged::of(&both);
         let names: Vec<&str> = merged.catalog.tools.items.iter().map(|item| &*item.key).collect();
         assert_eq!(names, ["a__echo", "a__x", "b__x", "b__y", "echo"]);
         let to = |name: &str| merged.route(ListKind::Tools, name).map(|to| (to.provider, to.own.to_string()));
-        assert_eq!(to("b__x"), Some((2, "x".to_owned())));
-        assert_eq!(to("echo"), Some((0, "echo".to_owned())), "the node's own name wins");
-        assert_eq!(to("y"), Some((2, "y".to_owned())));
+        assert_eq!(to("b__x"), Some((1, "x".to_owned())));
+        assert_eq!(to("echo"), Some((2, "echo".to_owned())), "the node's own name wins");
+        assert_eq!(to("y"), Some((1, "y".to_owned())));
         assert_eq!(to("x"), None, "it could be either's");
         assert_eq!(merged.shown_for(ListKind::Tools, "x"), ["a__x".into(), "b__x".into()]);
-        assert_eq!(&*merged.shown(ListKind::Tools, 2, &"y".into()), "b__y");
+        assert_eq!(&*merged.shown(ListKind::Tools, 1, &"y".into()), "b__y");
     }
 
     #[test]
     fn a_name_with_a_prefix_still_works_when_the_upstream_is_the_only_one() {
-        let merged = Merged::of(&[source("node", None, &["echo", "x"]), source("a", None, &["x"])], 1);
+        let merged = Merged::of(&[source("a", None, &["x"]), source("node", None, &["echo", "x"])]);
         let to = |name: &str| merged.route(ListKind::Tools, name).map(|to| (to.provider, to.own.to_string()));
-        assert_eq!((to("x"), to("a__x")), (Some((1, "x".to_owned())), Some((1, "x".to_owned()))));
+        assert_eq!((to("x"), to("a__x")), (Some((0, "x".to_owned())), Some((0, "x".to_owned()))));
         assert_eq!((to("b__x"), to("a__echo")), (None, None));
     }
 
     #[test]
     fn a_renamed_tool_keeps_its_other_members_raw() {
-        let merged = Merged::of(&[source("a", Some("a"), &["x"])], 0);
+        let merged = Merged::of(&[source("a", Some("a"), &["x"])]);
         let expected = r#"{"name":"a__x","inputSchema":{"type":"object"},"x":1.0}"#;
         assert_eq!(merged.catalog.tools.items[0].raw.get(), expected);
     }

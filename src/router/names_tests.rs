@@ -147,7 +147,7 @@ async fn providers_get_their_own_names_and_clients_get_names_that_lead_back() {
     let stop = CancellationToken::new();
     let _stop = stop.clone().drop_guard();
     let key = TaskKey::derive(b"cluster");
-    let router = Router::start(vec![up.clone()], 0, std::time::Duration::ZERO, key, Arc::default(), &stop);
+    let router = Router::start(vec![up.clone()], std::time::Duration::ZERO, key, Arc::default(), &stop);
     let names = up.names.lock().unwrap().clone().unwrap();
     for caller in [LEGACY_LATEST, MODERN_LATEST].map(caller) {
         let call = ask(&router, &caller, "tools/call", &json!({"name": "up__mine"})).await;

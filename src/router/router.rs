@@ -25,7 +25,6 @@ pub struct Router {
     legacy: watch::Receiver<Arc<Catalog>>,
     modern: watch::Receiver<Arc<Catalog>>,
     events: broadcast::Sender<Event>,
-    natives: usize,
     start_wait: Duration,
     shared: Shared,
     stop: CancellationToken,
@@ -39,13 +38,12 @@ pub(super) struct Shared {
 }
 
 impl Router {
-    /// Starts the tasks that follow `providers`; they end with `stop`. The first `natives` of them are the
-    /// node's own. `task_key` seals the task ids of the others. Lists, and calls of unknown names, wait for
-    /// the first starts of the others, at most `start_wait` from now. `figures` get the times of tools.
+    /// Starts the tasks that follow `providers`; they end with `stop`. Of equal names, clients see that of
+    /// the first. `task_key` seals the ids of tasks. Lists, and calls of unknown names, wait for the first
+    /// starts of the providers, at most `start_wait` from now. `figures` get the times of tools.
     #[must_use]
     pub fn start(
         providers: Vec<Arc<dyn Provider>>,
-        natives: usize,
         start_wait: Duration,
         task_key: TaskKey,
         figures: Arc<Register>,
@@ -54,7 +52,7 @@ impl Router {
         let (events, _) = broadcast::channel(EVENTS_KEPT);
         let tasks = Arc::new(TaskMemory::new(task_key));
         let shared = Shared { tasks, figures };
-        let first = Routes::start(providers, natives, start_wait, &shared, &events, stop.child_token());
+        let first = Routes::start(providers, start_wait, &shared, &events, stop.child_token());
         let routes = watch::Sender::new(first);
         let [legacy, modern] = [Era::Legacy, Era::Modern].map(|era| {
             let (catalogs, catalog) = watch::channel(routes.borrow().catalog(era));
@@ -62,13 +60,13 @@ impl Router {
             catalog
         });
         let stop = stop.clone();
-        Arc::new(Router { routes, legacy, modern, events, natives, start_wait, shared, stop })
+        Arc::new(Router { routes, legacy, modern, events, start_wait, shared, stop })
     }
 
     /// Serves further requests by `providers`; the first of them are again the node's own.
     pub fn replace(&self, providers: Vec<Arc<dyn Provider>>) {
         let stop = self.stop.child_token();
-        let next = Routes::start(providers, self.natives, self.start_wait, &self.shared, &self.events, stop);
+        let next = Routes::start(providers, self.start_wait, &self.shared, &self.events, stop);
         self.routes.send_replace(next).retire();
     }
 

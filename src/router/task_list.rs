@@ -121,13 +121,10 @@ impl Tasks {
     ) -> Option<String> {
         let name = self.providers[place].name();
         for mut task in answer.read::<Vec<RawObject>>("tasks").ok().flatten().unwrap_or_default() {
-            if place >= self.natives {
-                if !task.text("taskId").is_some_and(|own| mine.has(name, &own)) {
-                    continue;
-                }
+            if task.text("taskId").is_some_and(|own| mine.has(name, &own)) {
                 Says::IsTask.show(&mut task, &|own| self.memory.key.seal(Purpose::Task, owner, name, own));
+                page.tasks.push(task.to_raw());
             }
-            page.tasks.push(task.to_raw());
         }
         let next = answer.text("nextCursor").map(String::from);
         page.first.get_or_insert(answer);

@@ -91,19 +91,12 @@ fn worker(name: &'static str, tool: &'static str) -> Arc<Worker> {
     Arc::new(Worker { name, tool, events: broadcast::channel(8).0, tasks: Mutex::default() })
 }
 
-/// A node in front of `workers`, the first `natives` of them its own.
-fn node(workers: &[Arc<Worker>], natives: usize) -> (Arc<Router>, tokio_util::sync::DropGuard) {
+/// A node in front of `workers`.
+fn node(workers: &[Arc<Worker>]) -> (Arc<Router>, tokio_util::sync::DropGuard) {
     let stop = CancellationToken::new();
     let all = workers.iter().map(|worker| worker.clone() as Arc<dyn Provider>).collect();
     (
-        Router::start(
-            all,
-            natives,
-            std::time::Duration::ZERO,
-            TaskKey::derive(b"cluster"),
-            Arc::default(),
-            &stop,
-        ),
+        Router::start(all, std::time::Duration::ZERO, TaskKey::derive(b"cluster"), Arc::default(), &stop),
         stop.drop_guard(),
     )
 }
@@ -177,7 +170,7 @@ async fn listed(router: &Router, caller: &Caller) -> (Vec<String>, usize) {
 #[tokio::test]
 async fn only_its_owner_can_read_or_cancel_a_task() {
     let up = worker("up", "work");
-    let ((one, _a), (two, _b)) = (node(std::slice::from_ref(&up), 0), node(std::slice::from_ref(&up), 0));
+    let ((one, _a), (two, _b)) = (node(std::slice::from_ref(&up)), node(std::slice::from_ref(&up)));
     let owners = [
         (session("a"), session("b")),
         (modern("alice"), modern("bob")),
@@ -215,7 +208,7 @@ async fn only_its_owner_can_read_or_cancel_a_task() {
 #[tokio::test]
 async fn an_upstreams_own_id_reaches_no_upstream_and_one_that_looks_sealed_is_sealed_again() {
     let up = worker("up", "work");
-    let (router, _stop) = node(std::slice::from_ref(&up), 0);
+    let (router, _stop) = node(std::slice::from_ref(&up));
     let a = session("a");
     create(&router, &a, "work", "raw").await;
     assert_eq!(code(&router, &a, "tasks/get", "raw").await, -32602);
@@ -230,11 +223,10 @@ async fn an_upstreams_own_id_reaches_no_upstream_and_one_that_looks_sealed_is_se
 
 #[tokio::test]
 async fn a_list_shows_what_its_owner_created_over_all_providers_and_pages() {
-    let workers = [worker("own", "own_work"), worker("a", "work_a"), worker("b", "work_b")];
-    let (router, _stop) = node(&workers, 1);
+    let workers = [worker("a", "work_a"), worker("b", "work_b")];
+    let (router, _stop) = node(&workers);
     let (one, two, bob) = (session("1"), session("2"), modern("bob"));
-    create(&router, &one, "own_work", "native").await;
-    let mut mine = vec!["native".to_owned()];
+    let mut mine = Vec::new();
     for n in 0..50 {
         for tool in ["work_a", "work_b"] {
             let id = create(&router, if n % 25 == 7 { &one } else { &two }, tool, &format!("t{n:02}")).await;
@@ -245,22 +237,22 @@ async fn a_list_shows_what_its_owner_created_over_all_providers_and_pages() {
     }
     let bobs = create(&router, &bob, "work_b", "bobs").await;
     let (mut ids, pages) = listed(&router, &one).await;
-    assert!(pages > 1, "52 pages of providers fit into no single one of ours");
+    assert!(pages > 1, "51 pages of providers fit into no single one of ours");
     ids.sort();
     mine.sort();
     assert_eq!(ids, mine);
-    assert_eq!(listed(&router, &bob).await.0, ["native", &bobs]);
+    assert_eq!(listed(&router, &bob).await.0, [bobs]);
     let page = ask(&router, &one, "tasks/list", json!({})).await.unwrap();
-    assert_eq!(page["x"], "own", "unknown members stay");
+    assert_eq!(page["x"], "a", "unknown members stay");
     let stolen = json!({ "cursor": page["nextCursor"] });
     assert_eq!(ask(&router, &two, "tasks/list", stolen).await.unwrap_err().code, -32602);
     router.routes().session_ended("1");
-    assert_eq!(listed(&router, &one).await.0, ["native"]);
+    assert!(listed(&router, &one).await.0.is_empty());
 }
 
 #[tokio::test]
 async fn a_client_without_an_identity_has_no_list() {
-    let (router, _stop) = node(&[worker("up", "work")], 0);
+    let (router, _stop) = node(&[worker("up", "work")]);
     let fault = ask(&router, &modern(ANONYMOUS), "tasks/list", json!({})).await.unwrap_err();
     assert_eq!(fault.code, -32601, "2026-07-28 has no such method");
     assert!(fault.message.contains("session or credentials"), "{fault}");
@@ -269,14 +261,11 @@ async fn a_client_without_an_identity_has_no_list() {
 }
 
 #[tokio::test]
-async fn an_id_that_is_not_sealed_goes_to_the_nodes_own_providers_only() {
-    let (own, up) = (worker("own", "own_work"), worker("up", "work"));
-    let (router, _stop) = node(&[own, up], 1);
+async fn an_id_leads_to_the_upstream_that_made_it() {
+    let (router, _stop) = node(&[worker("one", "work_one"), worker("two", "work_two")]);
     let a = session("a");
-    let native = create(&router, &a, "own_work", "same").await;
-    let sealed = create(&router, &a, "work", "same").await;
-    assert_eq!(native, "same");
-    for (id, from) in [(native, "own"), (sealed, "up")] {
+    for from in ["one", "two"] {
+        let id = create(&router, &a, &format!("work_{from}"), "same").await;
         assert_eq!(ask(&router, &a, "tasks/get", json!({"taskId": id})).await.unwrap()["from"], from);
     }
     assert_eq!(code(&router, &a, "tasks/get", "none").await, -32602);
@@ -287,20 +276,16 @@ async fn an_id_that_is_not_sealed_goes_to_the_nodes_own_providers_only() {
 
 #[tokio::test]
 async fn a_listener_is_notified_of_its_own_tasks_with_their_sealed_ids() {
-    let (own, up) = (worker("own", "own_work"), worker("up", "work"));
-    let (router, _stop) = node(&[own, up.clone()], 1);
+    let up = worker("up", "work");
+    let (router, _stop) = node(std::slice::from_ref(&up));
     let (alice, bob) = (modern("alice"), modern("bob"));
     let id = create(&router, &alice, "work", "t").await;
     assert_eq!(router.routes().task(&bob, &id), None);
     let task = router.routes().task(&alice, &id).unwrap();
-    assert_ne!(
-        router.routes().task(&alice, "t").unwrap(),
-        task,
-        "the node's own task of that name is another"
-    );
+    assert_eq!(router.routes().task(&alice, "t"), None, "it is not sealed");
     let mut events = router.events();
     let params = raw(&json!({"taskId": "t", "kept": 1.5, "result": {"_meta": {RELATED: {"taskId": "t"}}}}));
-    let own = TaskName { upstream: None, own: "t".into() };
+    let own = TaskName { upstream: "up".into(), own: "t".into() };
     up.events.send(Event::TaskChanged { task: own, method: "notifications/tasks".into(), params }).unwrap();
     let Event::TaskChanged { task: heard, params, .. } = events.recv().await.unwrap() else {
         panic!("another")
@@ -309,10 +294,4 @@ async fn a_listener_is_notified_of_its_own_tasks_with_their_sealed_ids() {
     let told = router.routes().task_params(&alice, &task, &params).to_raw();
     let told: Value = serde_json::from_str(told.get()).unwrap();
     assert_eq!(told, json!({"taskId": id, "kept": 1.5, "result": {"_meta": {RELATED: {"taskId": id}}}}));
-}
-
-#[tokio::test]
-async fn without_own_tasks_a_listener_can_name_none_that_is_not_sealed() {
-    let (router, _stop) = node(&[worker("up", "work")], 0);
-    assert_eq!(router.routes().task(&modern("alice"), "t"), None);
 }

@@ -296,7 +296,7 @@ impl UpstreamState {
         }
         if let Some(task_id) = params.text("taskId") {
             let params = params.to_raw();
-            let task = TaskName { upstream: None, own: task_id.into() };
+            let task = TaskName { upstream: self.name().into(), own: task_id.into() };
             self.tell(Event::TaskChanged { task, method: method.clone(), params });
         }
         true

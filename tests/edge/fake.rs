@@ -61,6 +61,7 @@ impl Fake {
             "push",
             "params",
             "speak_late",
+            "task",
         ];
         let tools =
             tools.map(|name| item(ListKind::Tools, &json!({ "name": name, "inputSchema": {} }))).to_vec();
@@ -134,6 +135,7 @@ impl Fake {
         let count = arguments["count"].as_u64().unwrap_or(1);
         let text = match &*name {
             "echo" => return Ok(raw(&json!({ "content": [], "echo": arguments }))),
+            "task" => return Ok(raw(&json!({ "resultType": "task", "taskId": "t1" }))),
             "params" => format!("{:?}", request.param_headers),
             "wait" | "wait_again" => self.wait(responder).await,
             "progress" => {

@@ -345,14 +345,15 @@ fn tag(message: &Value) -> &Value {
 async fn a_listener_is_acknowledged_first_and_gets_only_the_requested_changes() {
     let server = Server::start().await;
     let mut wire = server.wire().await;
+    let id = ask(&mut wire, "tools/call", json!({ "name": "task" })).await.json()["result"]["taskId"].take();
     let wanted = json!({ "toolsListChanged": true, "promptsListChanged": true,
-                         "resourceSubscriptions": ["test://one"], "taskIds": ["t1"] });
+                         "resourceSubscriptions": ["test://one"], "taskIds": [id] });
     send(&mut wire, "subscriptions/listen", json!({ "notifications": wanted })).await;
     wire.stream().await;
     let first = wire.message().await.unwrap().json();
     assert_eq!(first["method"], "notifications/subscriptions/acknowledged");
     let honoured =
-        json!({ "toolsListChanged": true, "resourceSubscriptions": ["test://one"], "taskIds": ["t1"] });
+        json!({ "toolsListChanged": true, "resourceSubscriptions": ["test://one"], "taskIds": [id] });
     assert_eq!(first["params"]["notifications"], honoured, "prompts have no listChanged here");
     assert_eq!(tag(&first), "q");
 
@@ -370,13 +371,13 @@ async fn a_listener_is_acknowledged_first_and_gets_only_the_requested_changes() 
     assert_eq!((&message["params"]["uri"], tag(&message)), (&json!("test://one"), &json!("q")));
     for task in ["t2", "t1"] {
         server.fake.emit(Event::TaskChanged {
-            task: TaskName { upstream: None, own: task.into() },
+            task: TaskName { upstream: "fake".into(), own: task.into() },
             method: "notifications/tasks".into(),
             params: erlmcp::mcp::raw(&json!({ "taskId": task, "_meta": { "a": 1 } })),
         });
     }
     let message = wire.message().await.unwrap().json();
-    assert_eq!((&message["params"]["taskId"], tag(&message)), (&json!("t1"), &json!("q")));
+    assert_eq!((&message["params"]["taskId"], tag(&message)), (&id, &json!("q")));
     assert_eq!(message["params"]["_meta"]["a"], 1);
 }
 

@@ -83,7 +83,6 @@ impl Server {
         let recorder = Arc::new(Recorder::default());
         let router = Router::start(
             vec![fake.clone() as Arc<dyn Provider>],
-            1,
             std::time::Duration::from_secs(8),
             TaskKey::random(),
             recorder.figures().clone(),

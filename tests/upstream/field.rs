@@ -234,7 +234,7 @@ async fn calls_wait_for_a_child_that_served_and_died() {
 fn routed(options: Vec<UpstreamOptions>, start_wait: Duration) -> (Upstreams, Arc<Router>, DropGuard) {
     let (upstreams, providers) = start(options);
     let stop = CancellationToken::new();
-    let router = Router::start(providers, 0, start_wait, TaskKey::derive(b"field"), Arc::default(), &stop);
+    let router = Router::start(providers, start_wait, TaskKey::derive(b"field"), Arc::default(), &stop);
     (upstreams, router, stop.drop_guard())
 }
 

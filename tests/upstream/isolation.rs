@@ -301,7 +301,6 @@ async fn run(seed: u64, only: Option<Era>) -> Tally {
     let stop = CancellationToken::new();
     let router = Router::start(
         vec![provider],
-        0,
         std::time::Duration::ZERO,
         TaskKey::derive(b"cluster"),
         Arc::default(),

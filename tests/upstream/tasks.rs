@@ -42,7 +42,7 @@ impl Node {
             traces: Default::default(),
             relay: None,
             budget: SharedBudget::default(),
-            router: Router::start(vec![provider], 0, std::time::Duration::ZERO, key, Arc::default(), &stop),
+            router: Router::start(vec![provider], std::time::Duration::ZERO, key, Arc::default(), &stop),
             recorder: recorder.clone(),
             server_info: raw(&json!({ "name": "test", "version": "1" })),
             node_id: 7,
