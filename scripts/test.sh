@@ -70,7 +70,7 @@ finish_idle_work || exit 1
 
 end_to_end latency
 
-start_in_idle_time "ERLMCP_BIN=${built@Q} tests/e2e/run.sh model && cargo test --quiet --workspace --doc"
+start_in_idle_time "ERLMCP_BIN=${built@Q} tests/e2e/run.sh model; model=\$?; cargo test --quiet --workspace --doc && exit \$model"
 end_to_end stress parallel
 finish_idle_work
 count $? "^test result:|$totals"

@@ -49,7 +49,7 @@ while (($#)); do
         latency) run -s --durations=5 -m latency tests/e2e ;;
         stress) run -s --durations=5 tests/cluster_stress ;;
         parallel) run -n 3 --dist loadfile --no-loadscope-reorder --durations=15 -m "not (alone or latency or computes)" tests/e2e ;;
-        model) run --durations=2 tests/e2e/test_quota_model.py ;;
+        model) run --durations=2 -m computes tests/e2e ;;
         *)
             run -s --durations=5 "$@"
             break
