@@ -41,7 +41,7 @@ fn draw(all: &[api::Upstream], now_unix_ms: u64, paint: Paint) -> String {
     let mut page = grid.draw(paint);
     if all.iter().any(|one| !one.missing.is_empty()) {
         page += "\nAll clients can use these servers. A server that speaks only the old or the new protocol\n\
-                 cannot ask questions to clients of the other, and gives them no tasks.\n";
+                 gives no tasks to clients of the other.\n";
     }
     page
 }
