@@ -29,7 +29,7 @@ pub use nodes::{Figures, InCluster, NodeFigures, Sums, WithNodes};
 pub use orders::{
     Complaint, ComplaintText, Drain, Drained, Reload, Reloaded, Remove, Removed, Transfer, Transferred,
 };
-pub use quota::{Lease, Never, NodeShare, QuotaChange, QuotaReport, SetQuota};
+pub use quota::{NodeShare, QuotaChange, QuotaReport, SetQuota};
 pub use status::{ClusterPart, NodePart, Status};
 pub use upstreams::{HealthState, Upstream, UpstreamCounts};
 pub use words::{Health, Standing, State};

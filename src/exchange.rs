@@ -286,7 +286,7 @@ impl Exchange {
             self.recorder.refused(refusal.name());
             return Ok(Reply::Nothing);
         };
-        let mut fault = answer::refused(refusal).with_data(&json!({ "retryAfterMs": retry_after_ms }));
+        let mut fault = RpcError::from(refusal).with_data(&json!({ "retryAfterMs": retry_after_ms }));
         fault.message = format!("{} ({limit})", fault.message);
         Err(Rejected::of(&request.id, fault))
     }
@@ -301,7 +301,7 @@ impl Exchange {
             Era::Legacy => self.drain.is_draining() && request.method == Method::Initialize,
             Era::Modern => self.drain.came_while_draining(arrival) && !request.method.is_about_task(),
         };
-        if is_new { Err(Rejected::of(&request.id, answer::refused(Refusal::Draining))) } else { Ok(()) }
+        if is_new { Err(Rejected::of(&request.id, RpcError::from(Refusal::Draining))) } else { Ok(()) }
     }
 
     /// Limits on the rates of single clients, if they are on.

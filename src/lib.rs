@@ -12,10 +12,10 @@ pub mod config;
 pub mod drain;
 pub mod memory;
 pub mod queue;
-pub mod random;
 pub mod refusal;
 pub mod telemetry;
 pub mod timer;
+pub use erlmcp_raft::random;
 
 pub mod api;
 pub mod host_check;

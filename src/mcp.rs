@@ -9,6 +9,7 @@ mod encode;
 mod entry;
 mod envelope;
 mod era;
+mod header_param;
 mod id;
 #[cfg(test)]
 mod message_tests;
@@ -34,6 +35,7 @@ pub use encode::{
 };
 pub use envelope::{Message, Notification, Request, Response, parse, split_batch};
 pub use era::{Era, LEGACY_LATEST, MODERN_LATEST, Version};
+pub use header_param::{HeaderParam, header_params};
 pub use id::{ID_BYTES_MAX, Id};
 pub use meta::{LogLevel, META_PREFIX, Meta};
 #[cfg(test)]

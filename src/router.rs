@@ -7,7 +7,6 @@ mod by_task;
 mod created;
 mod dispatch;
 mod follow;
-mod headers;
 mod listing;
 mod merge;
 mod names;
@@ -24,6 +23,5 @@ mod task_list;
 mod task_tests;
 
 pub use dispatch::Routes;
-pub use headers::HeaderParam;
 pub use router::Router;
 pub use task_key::TaskKey;

@@ -205,23 +205,9 @@ fn restored_after_s(seconds: &[Second]) -> Option<usize> {
 #[derive(Clone, Debug)]
 pub(crate) struct Expectation {
     text: String,
-    name: Name,
+    measured: fn(&Report<'_>) -> f64,
     relation: char,
     value: f64,
-}
-
-#[derive(Clone, Copy, Debug)]
-enum Name {
-    P50,
-    P95,
-    P99,
-    Max,
-    Lost,
-    Faults,
-    Refused,
-    Rate,
-    Connects,
-    Open,
 }
 
 impl FromStr for Expectation {
@@ -231,22 +217,22 @@ impl FromStr for Expectation {
         let wanted = "an expectation looks like p99<50ms; names: p50, p95, p99, max, rate, connects, open, \
                       refused, lost, faults";
         let at = text.find(['<', '>', '=']).context(wanted)?;
-        let name = match text[..at].trim() {
-            "p50" => Name::P50,
-            "p95" => Name::P95,
-            "p99" => Name::P99,
-            "max" => Name::Max,
-            "lost" => Name::Lost,
-            "faults" => Name::Faults,
-            "refused" => Name::Refused,
-            "rate" => Name::Rate,
-            "connects" => Name::Connects,
-            "open" => Name::Open,
+        let measured: fn(&Report<'_>) -> f64 = match text[..at].trim() {
+            "p50" => |report| report.p50_ms,
+            "p95" => |report| report.p95_ms,
+            "p99" => |report| report.p99_ms,
+            "max" => |report| report.max_ms,
+            "lost" => |report| report.lost.values().sum::<u64>() as f64,
+            "faults" => |report| report.faults.values().sum::<u64>() as f64,
+            "refused" => |report| report.refused.values().sum::<u64>() as f64,
+            "rate" => |report| report.rate,
+            "connects" => |report| report.connects_per_s,
+            "open" => |report| report.open as f64,
             _ => bail!(wanted),
         };
         let value = text[at + 1..].trim().trim_end_matches("ms").trim().parse().context(wanted)?;
         let relation = text[at..].chars().next().unwrap_or('=');
-        Ok(Expectation { text: text.to_owned(), name, relation, value })
+        Ok(Expectation { text: text.to_owned(), measured, relation, value })
     }
 }
 
@@ -258,19 +244,7 @@ impl fmt::Display for Expectation {
 
 impl Expectation {
     fn holds(&self, report: &Report<'_>) -> bool {
-        let sum = |causes: &Causes| causes.values().sum::<u64>() as f64;
-        let value = match self.name {
-            Name::P50 => report.p50_ms,
-            Name::P95 => report.p95_ms,
-            Name::P99 => report.p99_ms,
-            Name::Max => report.max_ms,
-            Name::Lost => sum(report.lost),
-            Name::Faults => sum(report.faults),
-            Name::Refused => sum(report.refused),
-            Name::Rate => report.rate,
-            Name::Connects => report.connects_per_s,
-            Name::Open => report.open as f64,
-        };
+        let value = (self.measured)(report);
         match self.relation {
             '<' => value < self.value,
             '>' => value > self.value,
@@ -286,7 +260,28 @@ mod tests {
     #[test]
     fn expectations_are_read_and_others_are_named() {
         let fine: Expectation = "p99<50ms".parse().unwrap();
-        assert!(matches!((fine.name, fine.relation), (Name::P99, '<')) && fine.value == 50.0);
+        let none = Causes::new();
+        let report = |p99_ms| Report {
+            transports: BTreeMap::new(),
+            open: 0,
+            connects_per_s: 0.0,
+            refused: &none,
+            requests: 0,
+            rate: 0.0,
+            p50_ms: 0.0,
+            p95_ms: 0.0,
+            p99_ms,
+            max_ms: 0.0,
+            percentiles: Vec::new(),
+            lost: &none,
+            restored_after_s: None,
+            faults: &none,
+            late: 0,
+            own_cpu_us_per_request: 0.0,
+            server_cpu_us_per_request: None,
+            seconds: &[],
+        };
+        assert!(fine.holds(&report(49.9)) && !fine.holds(&report(50.0)));
         assert!("lost=0".parse::<Expectation>().is_ok() && "rate > 10000".parse::<Expectation>().is_ok());
         for wrong in ["p98<1", "p99", "lost=none"] {
             let error = wrong.parse::<Expectation>().unwrap_err().to_string();

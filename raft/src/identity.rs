@@ -5,7 +5,6 @@
 //! the directory) and must not be edited by hand.
 
 use std::fs;
-use std::io::Write as _;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
@@ -14,7 +13,9 @@ use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
 
 use crate::error::RaftError;
-use crate::secret::{ClusterSecret, random_bytes};
+use crate::files::replace_file;
+use crate::random;
+use crate::secret::ClusterSecret;
 
 /// The newest form of the file.
 const FORMAT: u32 = 1;
@@ -96,7 +97,7 @@ impl Identity {
             format: FORMAT,
             cluster_id: secret.cluster_id().to_owned(),
             node_id,
-            incarnation: Incarnation::new(u128::from_be_bytes(random_bytes())),
+            incarnation: Incarnation::new(u128::from_be_bytes(random::bytes())),
             // A removed founder joins the cluster that it formed; it must not form another one.
             founder: founder && outcome == Init::Made,
             voted: false,
@@ -119,7 +120,7 @@ impl Identity {
     /// Starts a new incarnation in the same directory after its store was found damaged. It never forms a
     /// cluster; it asks to join in place of the old one.
     pub(crate) fn renew(&self, dir: &Path) -> Result<Self, RaftError> {
-        let incarnation = Incarnation::new(u128::from_be_bytes(random_bytes()));
+        let incarnation = Incarnation::new(u128::from_be_bytes(random::bytes()));
         let mut lost = self.lost.clone();
         lost.push(self.incarnation);
         lost.drain(..lost.len().saturating_sub(LOST_MAX));
@@ -175,14 +176,7 @@ impl Identity {
     }
 
     fn write(&self, dir: &Path) -> Result<(), RaftError> {
-        let write = || -> std::io::Result<()> {
-            let draft = dir.join("identity.json.new");
-            let mut file = fs::File::create(&draft)?;
-            file.write_all(&serde_json::to_vec_pretty(self)?)?;
-            file.sync_all()?;
-            fs::rename(&draft, dir.join(FILE))?;
-            fs::File::open(dir)?.sync_all()
-        };
+        let write = || replace_file(dir, FILE, &serde_json::to_vec_pretty(self)?);
         write().map_err(|error| problem(dir, format!("cannot be written: {error}")))
     }
 }

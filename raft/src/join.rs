@@ -19,7 +19,7 @@ use crate::node_tag::NodeTag;
 use crate::peer_client::Target;
 use crate::peer_error::{PeerError, PeerRefusal};
 use crate::peer_server::{PeerReply, PeerRequest, to_body};
-use crate::secret::random_bytes;
+use crate::random;
 use crate::way::Way;
 
 /// Path of a request to join.
@@ -137,7 +137,7 @@ fn note_problem(core: &Core, problem: String) {
 async fn pause(core: &Core) {
     let longest = core.timing.join_pause;
     let shortest = longest / PAUSE_PART;
-    let chance = u32::from(random_bytes::<1>()[0]);
+    let chance = u32::from(random::bytes::<1>()[0]);
     tokio::time::sleep(shortest + (longest - shortest) * chance / 255).await;
 }
 

@@ -19,7 +19,8 @@ use crate::clock::PeerClock;
 use crate::links::Links;
 use crate::node_tag::NodeTag;
 use crate::peer_nonces::NonceBook;
-use crate::secret::{ClusterSecret, random_hex, unhex};
+use crate::random;
+use crate::secret::{ClusterSecret, unhex};
 
 const CLUSTER: &str = "erlmcp-cluster";
 pub(crate) const FROM: &str = "erlmcp-from";
@@ -101,7 +102,7 @@ impl PeerAuth {
         self.seal(
             subject(method, path),
             &SIGNED,
-            &[digest_of(body), time, random_hex::<16>(), from, to, cluster],
+            &[digest_of(body), time, random::hex::<16>(), from, to, cluster],
         )
     }
 

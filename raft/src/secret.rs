@@ -7,15 +7,14 @@
 
 use std::fmt;
 use std::fs;
-use std::io::Write as _;
-use std::os::unix::fs::OpenOptionsExt as _;
-use std::path::{Path, PathBuf};
+use std::path::Path;
 
 use data_encoding::{HEXLOWER, HEXLOWER_PERMISSIVE};
-use ring::rand::{SecureRandom as _, SystemRandom};
 use ring::{digest, hmac};
 
 use crate::error::RaftError;
+use crate::files::create_private_file;
+use crate::random;
 
 /// The shortest secret that is accepted, in bytes.
 const SECRET_BYTES_MIN: usize = 32;
@@ -87,25 +86,9 @@ impl ClusterSecret {
         if let Some(dir) = path.parent() {
             fs::create_dir_all(dir).map_err(|error| fail("cannot make its directory", error))?;
         }
-        let text = format!("{}:{}\n", random_hex::<8>(), random_hex::<32>());
-        // Written completely before it gets its name, so that a second `init` at the same time cannot read
-        // half of it.
-        let draft = PathBuf::from(format!("{}.{}", path.display(), random_hex::<4>()));
-        let mut file = fs::OpenOptions::new()
-            .write(true)
-            .create_new(true)
-            .mode(0o600)
-            .open(&draft)
-            .map_err(|error| fail("cannot be made", error))?;
-        file.write_all(text.as_bytes()).map_err(|error| fail("cannot be written", error))?;
-        file.sync_all().map_err(|error| fail("cannot be synced", error))?;
-        let linked = fs::hard_link(&draft, path);
-        fs::remove_file(&draft).map_err(|error| fail("cannot be cleaned up", error))?;
-        match linked {
-            Ok(()) => Self::read(path),
-            Err(error) if error.kind() == std::io::ErrorKind::AlreadyExists => Self::read(path),
-            Err(error) => Err(fail("cannot be made", error)),
-        }
+        let text = format!("{}:{}", random::hex::<8>(), random::hex::<32>());
+        create_private_file(path, &text).map_err(|error| fail("cannot be created", error))?;
+        Self::read(path)
     }
 
     fn parse(text: &str) -> Option<Self> {
@@ -143,17 +126,6 @@ fn too_short() -> String {
 /// Bytes from hexadecimal digits, lower or upper case.
 pub(crate) fn unhex(text: &str) -> Option<Vec<u8>> {
     HEXLOWER_PERMISSIVE.decode(text.as_bytes()).ok()
-}
-
-/// Random bytes from the operating system. On Linux this call waits and does not fail.
-pub(crate) fn random_bytes<const N: usize>() -> [u8; N] {
-    let mut bytes = [0; N];
-    assert!(SystemRandom::new().fill(&mut bytes).is_ok(), "the operating system returned no random numbers");
-    bytes
-}
-
-pub(crate) fn random_hex<const N: usize>() -> String {
-    HEXLOWER.encode(&random_bytes::<N>())
 }
 
 #[cfg(test)]

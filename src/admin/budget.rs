@@ -5,12 +5,11 @@ use std::sync::Arc;
 use axum::Json;
 use axum::extract::State;
 use axum::http::StatusCode;
-use axum::response::{IntoResponse, Response};
 use erlmcp_ledger::{Budget, CLUSTER_BUDGET, Command, Ledger, Tenant, WHOLE};
 use erlmcp_metrics::Group;
 
 use super::quota_order;
-use super::requests::{self, Order, Sender, refuse};
+use super::requests::{self, AdminRefusal, AdminReply, Order};
 use super::routes::Admin;
 use crate::api::{BudgetEntry, BudgetNode, BudgetReport, Rate, SetBudget, UPSTREAM_BUDGET, WithNodes};
 
@@ -57,9 +56,8 @@ fn of_upstream(name: &Tenant) -> Option<&str> {
 /// The name `cluster` is of all messages of clients.
 pub(super) async fn set(
     State(admin): State<Arc<Admin>>,
-    sender: Sender,
-    Order(order): Order<SetBudget>,
-) -> Response {
+    Order(order, from): Order<SetBudget>,
+) -> AdminReply<BudgetReport> {
     let budget = order.rate.map(|rate| {
         let usual = Budget::new(rate.count, rate.per_s);
         Budget { burst: order.burst.unwrap_or(usual.burst), ..usual }
@@ -74,7 +72,7 @@ pub(super) async fn set(
                 "{:?} is not a budget; it is \"cluster\", or \"upstream:\" and the name of an upstream",
                 order.name
             );
-            return refuse(StatusCode::BAD_REQUEST, &why);
+            return Err(AdminRefusal(StatusCode::BAD_REQUEST, why));
         }
     };
     let replica = &admin.source.replica;
@@ -83,12 +81,10 @@ pub(super) async fn set(
         name = order.name,
         rate = order.rate.map(tracing::field::display),
         done = done.is_ok(),
-        from = requests::address(sender),
+        from,
         "operator changed a budget"
     );
-    let applied = match done {
-        Ok(index) => quota_order::wait_applied(&admin.source, index, "budget show").await,
-        Err(error) => return requests::answer::<()>(&admin.source, Err(error)),
-    };
-    applied.map_or_else(|refused| refused, |ledger| Json(report(&admin, &ledger)).into_response())
+    let index = done.map_err(|error| requests::refusal(&admin.source, &error))?;
+    let ledger = quota_order::wait_applied(&admin.source, index, "budget show").await?;
+    Ok(Json(report(&admin, &ledger)))
 }

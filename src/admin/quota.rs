@@ -8,7 +8,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use erlmcp_ledger::{Ledger, Share};
 use erlmcp_quota::grace_ms;
 
-use crate::api::{Lease, NodeShare, Quota, QuotaReport};
+use crate::api::{NodeShare, Quota, QuotaReport};
 
 /// The report; `renewed_ago_ms` is by node, as far as this process has seen renewals.
 pub(super) fn report(ledger: &Ledger, renewed_ago_ms: &BTreeMap<u64, u64>) -> QuotaReport {
@@ -53,7 +53,7 @@ fn row(ledger: &Ledger, node: u64, share: &Share, renewed_ago_ms: Option<u64>) -
         wanted: Some(share.want.connections.into()),
         ceiling: Some(share.ceiling.into()),
         target: share.target.map(u64::from),
-        lease_ms: Some(Lease::from(share.lease_ms)),
+        lease_ms: Some(share.lease_ms.into()),
         renewed_ago_ms,
         expires_in_ms: grace
             .zip(renewed_ago_ms)

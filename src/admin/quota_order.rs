@@ -9,13 +9,12 @@ use std::time::Duration;
 use axum::Json;
 use axum::extract::State;
 use axum::http::StatusCode;
-use axum::response::{IntoResponse, Response};
 use erlmcp_ledger::{Command, Ledger, Limits};
 use erlmcp_metrics::Group;
 use erlmcp_raft::{AdminError, ReplicaHandle};
 
 use super::quota;
-use super::requests::{self, Order, Sender, refuse};
+use super::requests::{self, AdminRefusal, AdminReply, Order};
 use super::routes::Admin;
 use super::status::StatusSource;
 use crate::api::{QuotaChange, QuotaReport, SetQuota, WithNodes};
@@ -36,28 +35,21 @@ pub(super) async fn show(State(admin): State<Arc<Admin>>) -> Json<WithNodes<Quot
 /// `POST /cluster/quota {"connections":N,"lease_ms":MS,"guaranteed_percent":P}`, at least one of them.
 pub(super) async fn set(
     State(admin): State<Arc<Admin>>,
-    sender: Sender,
-    Order(order): Order<SetQuota>,
-) -> Response {
+    Order(order, from): Order<SetQuota>,
+) -> AdminReply<QuotaChange> {
     let replica = &admin.source.replica;
     let before = replica.view().ledger.limits().clone();
-    let wanted = match wanted(&before, &order) {
-        Ok(wanted) => wanted,
-        Err(why) => return refuse(StatusCode::BAD_REQUEST, &why),
-    };
+    let wanted = wanted(&before, &order).map_err(|why| AdminRefusal(StatusCode::BAD_REQUEST, why))?;
     let done = carry_out(&admin.source, &order, &wanted).await;
     tracing::info!(
         connections = order.connections,
         lease_ms = order.lease_ms,
         guaranteed_percent = order.guaranteed_percent,
         done = done.is_ok(),
-        from = requests::address(sender),
+        from,
         "operator changed the connection limit"
     );
-    match done {
-        Ok(ledger) => Json(change(&before, &ledger)).into_response(),
-        Err(refused) => refused,
-    }
+    done.map(|ledger| Json(change(&before, &ledger)))
 }
 
 /// The new limits, or the error in the order with the value and its range.
@@ -83,7 +75,7 @@ async fn carry_out(
     source: &StatusSource,
     order: &SetQuota,
     wanted: &Limits,
-) -> Result<Arc<Ledger>, Response> {
+) -> Result<Arc<Ledger>, AdminRefusal> {
     let limit = Command::SetLimit { tenant: None, connections: Some(wanted.connections) };
     let lease = Command::SetLease {
         lease_ms: wanted.lease_ms,
@@ -101,7 +93,7 @@ async fn carry_out(
         let name = command.name();
         index = match put(&source.replica, command).await {
             Ok(written) => written,
-            Err(error) if index == 0 => return Err(requests::answer::<()>(source, Err(error))),
+            Err(error) if index == 0 => return Err(requests::refusal(source, &error)),
             Err(error) => {
                 let why = format!("only a part was changed, and {name} failed: {error}");
                 return Err(requests::unavailable(source, &why));
@@ -119,7 +111,7 @@ pub(super) async fn wait_applied(
     source: &StatusSource,
     index: u64,
     command: &str,
-) -> Result<Arc<Ledger>, Response> {
+) -> Result<Arc<Ledger>, AdminRefusal> {
     let mut views = source.replica.views();
     let applied = views.wait_for(|view| view.applied >= index);
     match tokio::time::timeout(STEP_TIME, applied).await {

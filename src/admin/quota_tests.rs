@@ -137,7 +137,7 @@ fn the_end_of_a_share_is_shown_if_its_renewal_was_seen_and_it_ends() {
     log.apply(Command::SetLease { lease_ms: None, drift_ppm, margin_ms });
     assert_eq!(end(&log, 1000), Some(30_107), "the share keeps its lease");
     log.renew(1, 300, 300);
-    assert_eq!((end(&log, 1000), log.node(1).lease_ms), (None, Some(Lease::from(None))));
+    assert_eq!((end(&log, 1000), log.node(1).lease_ms), (None, Some(None.into())));
 }
 
 #[test]

@@ -49,7 +49,7 @@ impl Admin {
         let admin = Arc::new(self);
         let cluster = Router::new()
             .route("/cluster/status", get(status))
-            .route("/cluster/members", part(|s| Members::Object { members: s.members }, &[Group::Cluster]))
+            .route("/cluster/members", part(|s| Members { members: s.members }, &[Group::Cluster]))
             .route("/cluster/connections", part(|s| s.connections, &[Group::Connections]))
             .route("/cluster/throughput", part(|s| s.throughput, &[Group::Messages]))
             .route("/cluster/latency", part(|s| s.latency, &[Group::Latency, Group::Upstreams, Group::Tools]))
@@ -80,7 +80,7 @@ async fn refuse_foreign(State(admin): State<Arc<Admin>>, request: Request, next:
         return next.run(request).await;
     }
     let why = "this Host or Origin is not allowed; allow it with http.allowed_hosts or http.allowed_origins";
-    requests::refuse(StatusCode::FORBIDDEN, why)
+    requests::AdminRefusal(StatusCode::FORBIDDEN, why.to_owned()).into_response()
 }
 
 async fn status(State(admin): State<Arc<Admin>>) -> Json<Status> {

@@ -29,23 +29,11 @@ pub struct Member {
     pub last_contact_ms: Option<u64>,
 }
 
-/// Answer to `GET /cluster/members`: the list, alone or within an object.
+/// The answer of `/cluster/members`.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
-#[serde(untagged)]
-#[allow(missing_docs, reason = "the names say it")]
-pub enum Members {
-    List(Vec<Member>),
-    Object { members: Vec<Member> },
-}
-
-impl Members {
-    /// The list.
-    #[must_use]
-    pub fn into_list(self) -> Vec<Member> {
-        match self {
-            Members::List(members) | Members::Object { members } => members,
-        }
-    }
+pub struct Members {
+    /// All nodes of the cluster.
+    pub members: Vec<Member>,
 }
 
 impl Member {

@@ -6,24 +6,7 @@ use serde::{Deserialize, Serialize};
 
 use super::figures::Quota;
 use super::since::since;
-
-/// Length of a lease.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(untagged, expecting = "lease_ms must be a whole number of milliseconds, or \"never\"")]
-pub enum Lease {
-    /// Milliseconds.
-    Ms(u64),
-    /// Without end.
-    Word(Never),
-}
-
-/// The word `never`.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(rename_all = "lowercase")]
-#[allow(missing_docs, reason = "the name says it")]
-pub enum Never {
-    Never,
-}
+use crate::config::{Lease, Never};
 
 /// Answer to `GET /cluster/quota`: the limits, and how the connections are shared out, as the node that
 /// answers has read it.

@@ -1,6 +1,6 @@
 //! The wire format of a status, and the fields that may be missing.
 
-use super::{Complaint, ComplaintText, Drained, Health, Members, Removed, State, Status, Transferred};
+use super::{Complaint, ComplaintText, Drained, Health, Removed, State, Status, Transferred};
 
 /// Status of a follower in a cluster of two, with every field.
 const STATUS: &str = r#"{
@@ -169,12 +169,4 @@ fn unknown_fields_unknown_states_and_null_are_accepted() {
     let status: Status = serde_json::from_str(text).unwrap();
     assert_eq!(status.members[0].id, 1);
     assert_eq!(status.members[0].state.to_string(), "asleep");
-}
-
-#[test]
-fn members_come_alone_or_in_an_object() {
-    for text in [r#"[{"id":1}]"#, r#"{"members":[{"id":1}]}"#] {
-        let members: Members = serde_json::from_str(text).unwrap();
-        assert_eq!(members.into_list().len(), 1);
-    }
 }

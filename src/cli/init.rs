@@ -3,12 +3,11 @@
 //! Can be repeated: existing files are kept and listed. It never overwrites the identity of another node, and
 //! never creates a secret for a node that should join, because that would be a second cluster by accident.
 
-use std::fs::{self, DirBuilder, File, OpenOptions};
-use std::io::{ErrorKind, Write as _};
-use std::os::unix::fs::{DirBuilderExt as _, OpenOptionsExt as _};
+use std::fs::{self, DirBuilder};
+use std::os::unix::fs::DirBuilderExt as _;
 use std::path::Path;
 
-use erlmcp_raft::{ClusterSecret, Identity, Init};
+use erlmcp_raft::{ClusterSecret, Identity, Init, create_private_file};
 use serde_json::json;
 
 use crate::config::Config;
@@ -106,24 +105,7 @@ fn private_dir(path: &Path) -> Result<(), CliError> {
 /// Makes the admin token unless there is one. Written whole before it gets its name.
 pub(super) fn make_token(path: &Path) -> Result<bool, CliError> {
     let fail = |source| CliError::File { what: "write", path: path.to_path_buf(), source };
-    if path.exists() {
-        return Ok(false);
-    }
-    let token = random::hex::<TOKEN_BYTES>();
-    let draft = path.with_extension(format!("{}.new", std::process::id()));
-    let write = |mut file: File| {
-        writeln!(file, "{token}")?;
-        file.sync_all()?;
-        fs::hard_link(&draft, path)
-    };
-    let file = OpenOptions::new().write(true).create_new(true).mode(0o600).open(&draft).map_err(fail)?;
-    let written = write(file);
-    fs::remove_file(&draft).map_err(fail)?;
-    match written {
-        Ok(()) => Ok(true),
-        Err(error) if error.kind() == ErrorKind::AlreadyExists => Ok(false),
-        Err(source) => Err(fail(source)),
-    }
+    Ok(!path.exists() && create_private_file(path, &random::hex::<TOKEN_BYTES>()).map_err(fail)?)
 }
 
 fn as_text(config: &Config, args: &InitArgs, done: &Done) -> String {

@@ -81,7 +81,7 @@ async fn watch(candidates: &[Candidate], json: bool) -> Result<String, CliError>
 
 pub(super) async fn members(args: &ClientArgs) -> Result<String, CliError> {
     let candidates = ask::for_view(args)?;
-    let draw = |_: &str, members: Members| draw::members(&members.into_list(), None, Paint::for_stdout());
+    let draw = |_: &str, Members { members }| draw::members(&members, Paint::for_stdout());
     page(ask::get(&candidates, "/cluster/members").await?, args.json, draw)
 }
 

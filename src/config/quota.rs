@@ -3,7 +3,7 @@
 //! The ranges are those of the ledger, which would refuse to be founded with anything else.
 
 use erlmcp_ledger::{GUARANTEED_PERCENT_MAX, LEASE_MS_MAX, LEASE_MS_MIN, RATE_MAX};
-use serde::Deserialize;
+use serde::{Deserialize, Serialize};
 
 use super::key::{Kind, section};
 
@@ -33,8 +33,8 @@ section! {
 }
 
 /// Length of the lease of a share.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Deserialize)]
-#[serde(untagged)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(untagged, expecting = "lease_ms must be a whole number of milliseconds, or \"never\"")]
 pub enum Lease {
     /// Milliseconds since it was requested.
     Ms(u64),
@@ -43,7 +43,7 @@ pub enum Lease {
 }
 
 /// The word `never`.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Deserialize)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum Never {
     /// Without end.

@@ -84,8 +84,3 @@ impl From<(Option<Id>, RpcError)> for Rejected {
         Rejected { id, fault }
     }
 }
-
-/// A refusal as a protocol error.
-pub(super) fn refused(refusal: Refusal) -> RpcError {
-    RpcError::new(refusal.code(), refusal.to_string()).with_status(refusal.status())
-}

@@ -2,7 +2,6 @@
 
 use std::sync::Arc;
 
-use super::answer::refused;
 use super::{EncodedResponse, Exchange, MessageOrigin, Rejected, Reply, bounds};
 use crate::clock;
 use crate::mcp::{
@@ -29,8 +28,9 @@ impl Exchange {
         let params =
             self.read_session_params(request, from).map_err(|fault| Rejected::of(&request.id, fault))?;
         let version = params.version;
-        let session =
-            self.open_session(&params).map_err(|refusal| Rejected::of(&request.id, refused(refusal)))?;
+        let session = self
+            .open_session(&params)
+            .map_err(|refusal| Rejected::of(&request.id, RpcError::from(refusal)))?;
         self.recorder.session_opened();
         let catalog = self.router.routes().catalog(Era::Legacy);
         let mut result = RawObject::new();

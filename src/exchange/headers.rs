@@ -9,8 +9,7 @@ use data_encoding::BASE64;
 use serde_json::Value;
 use smol_str::SmolStr;
 
-use crate::mcp::{Method, NameHeader, Request, RpcError, code};
-use crate::router::HeaderParam;
+use crate::mcp::{HeaderParam, Method, NameHeader, Request, RpcError, code};
 
 const PARAM_PREFIX: &str = "mcp-param-";
 

@@ -5,7 +5,6 @@ use std::time::Duration;
 
 use tracing::Instrument as _;
 
-use super::answer::refused;
 use super::spans::{end_span, log_span};
 use super::{EncodedResponse, Exchange, MessageOrigin, PendingCall, Rejected, Reply, capabilities};
 use crate::admission::Slot;
@@ -60,7 +59,7 @@ impl Exchange {
                 NotBegun::SameId => {
                     RpcError::invalid_request(format!("a request with id {} is already running", request.id))
                 }
-                NotBegun::Refused(refusal) => refused(refusal),
+                NotBegun::Refused(refusal) => RpcError::from(refusal),
             };
             Rejected::of(&request.id, fault)
         })?;
@@ -137,7 +136,7 @@ impl Exchange {
             (Method::ResourcesSubscribe, Some(uri)) => {
                 if !self.sessions.has_room() && !self.give_way(Shortage::Bytes) {
                     self.recorder.refused(Refusal::SessionBytesFull.name());
-                    return Err(refused(Refusal::SessionBytesFull));
+                    return Err(RpcError::from(Refusal::SessionBytesFull));
                 }
                 // Check our own limit first, so that the upstream gets no subscription that must be undone.
                 let Some(is_new) = self.sessions.subscribe(session, &uri) else {

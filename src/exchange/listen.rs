@@ -15,7 +15,6 @@ use futures_util::future::OptionFuture;
 use tokio::sync::broadcast::error::RecvError;
 use tokio::sync::{OwnedSemaphorePermit, broadcast, watch};
 
-use super::answer::refused;
 use super::changes::Versions;
 use super::legacy::lost;
 use super::subscription_guard::SubscriptionGuard;
@@ -103,7 +102,7 @@ pub(super) fn open(
     let own = |id: String| Some((exchange.router.routes().task(&caller, &id)?, id));
     let tasks: HashMap<_, _> = tasks.into_iter().filter_map(own).collect();
     let permit = exchange.listeners.clone().try_acquire_owned();
-    let permit = Some(permit.map_err(|_| refused(Refusal::ListenersFull))?);
+    let permit = Some(permit.map_err(|_| RpcError::from(Refusal::ListenersFull))?);
     let named = (!uris.is_empty() || !tasks.is_empty()).then(|| {
         let (caller, events) = (caller.detached(), exchange.router.events());
         Box::new(NamedChanges { caller, uris, tasks, events, subscription: None, subscribing: None })

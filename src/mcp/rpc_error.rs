@@ -6,6 +6,7 @@
 use serde::{Deserialize, Serialize};
 
 use super::{Era, RawJson, raw};
+use crate::refusal::Refusal;
 
 /// The codes used here, by name.
 pub mod code {
@@ -137,5 +138,11 @@ impl RpcError {
         )
         .with_data(&serde_json::json!({ "requiredCapabilities": required }))
         .with_status(400)
+    }
+}
+
+impl From<Refusal> for RpcError {
+    fn from(refusal: Refusal) -> RpcError {
+        RpcError::new(refusal.code(), refusal.to_string()).with_status(refusal.status())
     }
 }

@@ -7,14 +7,14 @@
 //! incarnation, or one that cannot be read, counts as 0.
 
 use std::fs;
-use std::io::{self, Write as _};
+use std::io::{self};
 use std::path::{Path, PathBuf};
 
 use erlmcp_ledger::Incarnation;
+use erlmcp_raft::replace_file;
 use serde::{Deserialize, Serialize};
 
 const FILE: &str = "share.json";
-const DRAFT: &str = "share.json.new";
 
 /// The file in a node's data directory.
 #[derive(Debug, Clone)]
@@ -50,12 +50,7 @@ impl KeptFile {
     /// The system's own; the file then has the old or the new content.
     pub fn write(&self, kept: u32) -> io::Result<()> {
         let text = serde_json::to_vec(&Content { incarnation: self.incarnation, kept })?;
-        let draft = self.dir.join(DRAFT);
-        let mut file = fs::File::create(&draft)?;
-        file.write_all(&text)?;
-        file.sync_all()?;
-        fs::rename(&draft, self.dir.join(FILE))?;
-        fs::File::open(&self.dir)?.sync_all()
+        replace_file(&self.dir, FILE, &text)
     }
 }
 

@@ -3,8 +3,6 @@
 //!
 //! Pure; a line at a move that matters, never one for each connection.
 
-use std::fmt;
-
 use erlmcp_ledger::Limits;
 
 use crate::admission::Use;
@@ -144,49 +142,18 @@ impl Notice {
     }
 }
 
-/// Limits of the configuration, with which a cluster is founded, beside those that hold.
-pub(super) struct Difference<'a> {
-    /// The configuration of this node.
-    pub(super) configured: &'a Limits,
-    /// The ledger.
-    pub(super) known: &'a Limits,
-}
-
-impl Difference<'_> {
-    /// Writes a line if there is one.
-    pub(super) fn say(&self) {
-        let text = self.to_string();
-        if !text.is_empty() {
-            tracing::info!("{text}; the cluster's value is used. To change it run `erlmcp-node quota set`");
-        }
-    }
-}
-
-impl fmt::Display for Difference<'_> {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let (configured, known) = (self.configured, self.known);
-        let lease = |limits: &Limits| limits.lease_ms.map_or("never".to_owned(), |ms| ms.to_string());
-        let pairs = [
-            ("connections.global", configured.connections.to_string(), known.connections.to_string()),
-            ("quota.lease_ms", lease(configured), lease(known)),
-            (
-                "quota.guaranteed_percent",
-                configured.guaranteed_percent.to_string(),
-                known.guaranteed_percent.to_string(),
-            ),
-        ];
-        let mut separator = "";
-        for (key, configured, known) in pairs {
-            if configured != known {
-                write!(
-                    f,
-                    "{separator}{key} is {configured} in the configuration and {known} in the cluster"
-                )?;
-                separator = "; ";
-            }
-        }
-        Ok(())
-    }
+/// The limits in which this node's configuration differs from the ledger, in words; empty if there are none.
+pub(super) fn difference(configured: &Limits, known: &Limits) -> String {
+    let of = |key: &str, value: fn(&Limits) -> String| {
+        let (here, there) = (value(configured), value(known));
+        (here != there).then(|| format!("{key} is {here} in the configuration and {there} in the cluster"))
+    };
+    let all = [
+        of("connections.global", |limits| limits.connections.to_string()),
+        of("quota.lease_ms", |limits| limits.lease_ms.map_or("never".to_owned(), |ms| ms.to_string())),
+        of("quota.guaranteed_percent", |limits| limits.guaranteed_percent.to_string()),
+    ];
+    all.into_iter().flatten().collect::<Vec<_>>().join("; ")
 }
 
 #[cfg(test)]
@@ -239,7 +206,7 @@ mod tests {
     #[test]
     fn a_configuration_that_the_ledger_has_left_behind_is_named_key_by_key() {
         let configured = Limits { connections: 100, ..Limits::default() };
-        let said = |known: &Limits| Difference { configured: &configured, known }.to_string();
+        let said = |known: &Limits| difference(&configured, known);
         assert_eq!(said(&configured), "");
         let known = Limits { connections: 20, lease_ms: None, ..configured };
         assert_eq!(

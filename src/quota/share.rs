@@ -13,7 +13,7 @@ use tokio::sync::mpsc;
 use tokio_util::sync::CancellationToken;
 
 use super::kept_file::KeptFile;
-use super::notices::{Difference, Notices};
+use super::notices::{Notices, difference};
 use crate::admission::Gate;
 use crate::clock;
 
@@ -84,7 +84,10 @@ async fn keep(options: ShareOptions, keeper: ShareKeeper, first: Vec<Action>) {
     }
     let mut is_stopping = false;
     let mut notices = Notices::default();
-    Difference { configured: &options.configured, known: view.borrow().ledger.limits() }.say();
+    let differs = difference(&options.configured, view.borrow().ledger.limits());
+    if !differs.is_empty() {
+        tracing::info!("{differs}; the cluster's value is used. To change it run `erlmcp-node quota set`");
+    }
     loop {
         let outlook = Outlook::of(&view.borrow_and_update().ledger, &options.identity);
         // Carried out before anything is waited for.

@@ -12,15 +12,15 @@ use tokio_util::sync::CancellationToken;
 
 use super::by_task::Tasks;
 use super::follow::{Followed, follow, follow_events};
-use super::headers::HeaderParam;
 use super::merge::{Merged, Route};
 use super::names::prefixed;
 use super::router::Shared;
 use super::shown::{ProviderNames, shown_uri, with_links};
 use crate::clock;
 use crate::mcp::{
-    CallResult, Caller, Catalog, Era, Event, ListKind, Method, Notification, Provider, RawJson, RawObject,
-    Request, Responder, Routing, RpcError, Served, TaskName, add_cache_meta, code, is_tool_error, raw,
+    CallResult, Caller, Catalog, Era, Event, HeaderParam, ListKind, Method, Notification, Provider, RawJson,
+    RawObject, Request, Responder, Routing, RpcError, Served, TaskName, add_cache_meta, code, is_tool_error,
+    raw,
 };
 
 /// Upstreams that are asked at the same time for a resource that none of them lists.

@@ -6,11 +6,11 @@ use std::sync::{Arc, OnceLock};
 use erlmcp_metrics::Histogram;
 use serde_json::{Value, json};
 
-use super::headers::{HeaderParam, header_params};
 use super::listing::Pages;
 use super::names::{prefixed, separator};
 use crate::mcp::{
-    Catalog, Item, List, ListKind, RawJson, RawObject, RpcError, ServerCapabilities, TASKS_EXTENSION, raw,
+    Catalog, HeaderParam, Item, List, ListKind, RawJson, RawObject, RpcError, ServerCapabilities,
+    TASKS_EXTENSION, header_params, raw,
 };
 
 /// Target of a name: the place of its provider, and the provider's own name.

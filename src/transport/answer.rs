@@ -62,7 +62,7 @@ pub(super) fn fault(fault: RpcError) -> Response {
 
 /// A refusal without the id of any request.
 pub(super) fn refusal(refusal: Refusal, jitter: u64) -> Response {
-    let fault = RpcError::new(refusal.code(), refusal.to_string()).with_status(refusal.status());
+    let fault = RpcError::from(refusal);
     json(Rejected::from(fault).outcome(), jitter)
 }
 

@@ -156,7 +156,7 @@ impl Protocol for LineProtocol {
     }
 
     async fn refuse(self: Arc<Self>, mut stream: Stream, _: SocketAddr, refusal: Refusal) {
-        let fault = RpcError::new(refusal.code(), refusal.to_string());
+        let fault = RpcError::from(refusal);
         let line = [&Rejected::from(fault).outcome().body, b"\n".as_slice()].concat();
         if matches!(timeout(PARTING_TIME, stream.write_all(&line)).await, Ok(Ok(()))) {
             part(&mut stream).await;

@@ -28,10 +28,6 @@ pub enum MetaKey {
     Committed,
     /// The last log id that was purged. Write it before `purge_to`.
     Purged,
-    /// The id of the newest snapshot that is in use.
-    SnapshotId,
-    /// Data about the state besides its keys, such as the last applied log id and the membership.
-    StateMeta,
 }
 
 impl MetaKey {
@@ -40,8 +36,6 @@ impl MetaKey {
             Self::Vote => "vote",
             Self::Committed => "committed",
             Self::Purged => "purged",
-            Self::SnapshotId => "snapshot_id",
-            Self::StateMeta => "state_meta",
         }
     }
 }

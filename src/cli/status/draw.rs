@@ -72,18 +72,13 @@ fn plain(text: String) -> (String, Tone) {
     (text, Tone::Plain)
 }
 
-/// The members as a table; `own` is marked as the answering node.
-pub(super) fn members(members: &[Member], own: Option<u64>, paint: Paint) -> String {
+/// The members as a table.
+pub(super) fn members(members: &[Member], paint: Paint) -> String {
     let head: Vec<&str> = Member::default().row(false).into_iter().map(|(column, _)| column).collect();
     let mut grid = Grid::head(&head);
     for member in members {
-        let is_own = own == Some(member.id);
-        let tone = |column| match column {
-            "NODE" if is_own => Tone::Strong,
-            "STATE" => tone_of_state(member),
-            _ => Tone::Plain,
-        };
-        grid.row(member.row(is_own).into_iter().map(|(column, text)| (text, tone(column))).collect());
+        let tone = |column| if column == "STATE" { tone_of_state(member) } else { Tone::Plain };
+        grid.row(member.row(false).into_iter().map(|(column, text)| (text, tone(column))).collect());
     }
     grid.draw(paint)
 }

@@ -46,9 +46,7 @@ impl ListReading {
     /// Puts the lists that were read in their places; the others stay.
     pub(in crate::upstream) fn put_into(&mut self, lists: &mut Lists) {
         for (kind, items) in self.read.drain(..) {
-            if let Some(at) = KINDS.iter().position(|other| *other == kind) {
-                lists[at] = items;
-            }
+            lists[kind as usize] = items;
         }
     }
 }

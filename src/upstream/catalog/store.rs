@@ -14,8 +14,7 @@ use crate::mcp::{
 use crate::upstream::failure::Failure;
 
 /// The four kinds, in the order of [`Lists`].
-pub(in crate::upstream) const KINDS: [ListKind; 4] =
-    [ListKind::Tools, ListKind::Prompts, ListKind::Resources, ListKind::Templates];
+pub(in crate::upstream) const KINDS: [ListKind; 4] = ListKind::ALL;
 
 /// Entries of the four lists, in the order of [`KINDS`].
 pub(in crate::upstream) type Lists = [Vec<Item>; 4];

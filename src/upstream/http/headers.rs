@@ -5,45 +5,21 @@ use std::collections::HashMap;
 
 use data_encoding::BASE64;
 use http::{HeaderMap, HeaderName, HeaderValue};
-use serde_json::Value;
 
-use crate::mcp::{Item, MODERN_LATEST, Method, RawJson, Request};
+use crate::mcp::{HeaderParam, Item, MODERN_LATEST, Method, RawJson, Request, header_params};
 use crate::telemetry::OpenSpan;
-
-/// Deepest nesting of an input schema that is searched for annotations.
-const SCHEMA_DEPTH_MAX: usize = 16;
 
 /// Annotated parameters of one tool: the property's path from the outside in, and its header's name.
 pub(super) type Annotated = Vec<(Vec<String>, HeaderName)>;
 
 /// Reads the `x-mcp-header` annotations of all `tools`.
 pub(super) fn annotations(tools: &[Item]) -> HashMap<String, Annotated> {
+    let named = |HeaderParam { path, header }| Some((path, format!("mcp-param-{header}").parse().ok()?));
     let annotated = |tool: &Item| {
-        if !tool.raw.get().contains("x-mcp-header") {
-            return None;
-        }
-        let schema: Value = tool.raw.to_object().ok()?.read("inputSchema").ok()??;
-        let mut found = Annotated::new();
-        search(&schema, &mut Vec::new(), &mut found);
+        let found: Annotated = header_params(&tool.raw).into_iter().filter_map(named).collect();
         (!found.is_empty()).then(|| (tool.key.to_string(), found))
     };
     tools.iter().filter_map(annotated).collect()
-}
-
-fn search(schema: &Value, path: &mut Vec<String>, found: &mut Annotated) {
-    if path.len() > SCHEMA_DEPTH_MAX {
-        return;
-    }
-    let Some(properties) = schema.get("properties").and_then(Value::as_object) else { return };
-    for (name, property) in properties {
-        path.push(name.clone());
-        let header = property.get("x-mcp-header").and_then(Value::as_str);
-        if let Some(Ok(header)) = header.map(|header| HeaderName::try_from(format!("mcp-param-{header}"))) {
-            found.push((path.clone(), header));
-        }
-        search(property, path, found);
-        path.pop();
-    }
 }
 
 /// The headers of `request`; `annotated`: of its tool, where that is known.

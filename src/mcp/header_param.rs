@@ -1,9 +1,8 @@
 //! Tool parameters that a modern client repeats in `Mcp-Param-*` headers: those annotated `x-mcp-header` in
 //! the input schema.
 
-use crate::mcp::RawJson;
+use super::raw_json::RawJson;
 
-use serde::Deserialize;
 use serde_json::Value;
 
 /// One annotated parameter of a tool.
@@ -16,18 +15,14 @@ pub struct HeaderParam {
 }
 
 /// The annotated parameters of a tool, from its raw definition.
-pub(super) fn header_params(tool: &RawJson) -> Vec<HeaderParam> {
-    #[derive(Deserialize)]
-    struct Tool {
-        #[serde(rename = "inputSchema")]
-        input_schema: Value,
-    }
+#[must_use]
+pub fn header_params(tool: &RawJson) -> Vec<HeaderParam> {
     if !tool.get().contains("x-mcp-header") {
         return Vec::new();
     }
-    let Ok(tool) = serde_json::from_str::<Tool>(tool.get()) else { return Vec::new() };
+    let schema = tool.to_object().ok().and_then(|tool| tool.read("inputSchema").ok()?);
     let mut found = Vec::new();
-    collect(&tool.input_schema, &mut Vec::new(), &mut found);
+    collect(&schema.unwrap_or_default(), &mut Vec::new(), &mut found);
     found
 }
 
