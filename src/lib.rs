@@ -5,7 +5,6 @@
 //! limit).
 #![warn(clippy::expect_used)]
 
-pub mod causes;
 pub mod client_address;
 pub mod clock;
 pub mod config;
@@ -15,7 +14,7 @@ pub mod queue;
 pub mod refusal;
 pub mod telemetry;
 pub mod timer;
-pub use erlmcp_raft::random;
+pub use erlmcp_raft::{causes, random};
 
 pub mod api;
 pub mod host_check;

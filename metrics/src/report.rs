@@ -74,8 +74,11 @@ impl Report {
             if let Some(value) = other.totals.get(name) {
                 *self.totals.entry(name.to_owned()).or_default() += value;
             }
-            for (label, value) in other.series.get(name).into_iter().flatten() {
-                *self.series.entry(name.to_owned()).or_default().entry(label.clone()).or_default() += value;
+            // An empty series means zero, a missing one means unknown.
+            let Some(series) = other.series.get(name) else { continue };
+            let sums = self.series.entry(name.to_owned()).or_default();
+            for (label, value) in series {
+                *sums.entry(label.clone()).or_default() += value;
             }
         }
         for (name, span) in &other.spans {
@@ -104,5 +107,17 @@ impl Report {
             freed += durations.buckets_bytes();
             *durations = durations.without_buckets();
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_sum_of_nodes_without_clients_is_zero_and_not_unknown() {
+        let mut sum = Report::default();
+        sum.add(&Report::new(&Register::default(), 0, BTreeMap::new()));
+        assert_eq!(sum.series.get("erlmcp_connections_open"), Some(&BTreeMap::new()));
     }
 }

@@ -12,12 +12,8 @@ use crate::random;
 /// # Errors
 /// Those of the file system. The file then has its old content or the new one.
 pub fn replace_file(dir: &Path, name: &str, content: &[u8]) -> io::Result<()> {
-    let draft = dir.join(format!("{name}.new"));
-    let mut file = File::create(&draft)?;
-    file.write_all(content)?;
-    file.sync_all()?;
-    fs::rename(&draft, dir.join(name))?;
-    File::open(dir)?.sync_all()
+    erlmcp_storage::write_durably(&dir.join(name), &dir.join(format!("{name}.new")), &[content])
+        .map_err(io::Error::other)
 }
 
 /// Creates a file with `line` that only its owner can read. Returns false and changes nothing if the file

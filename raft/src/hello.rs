@@ -10,17 +10,20 @@ pub(crate) const HELLO: &str = "/peer/v2/hello";
 
 /// The answer to [`HELLO`].
 #[derive(Debug, Default, Serialize, Deserialize)]
-#[serde(default)]
 pub(crate) struct Hello {
     /// It belongs to a founded group.
     pub(crate) founded: bool,
     pub(crate) group: Option<Incarnation>,
+    #[serde(default)]
     pub(crate) members: usize,
+    #[serde(default)]
     pub(crate) applied: u64,
     /// The term of the node that answers.
+    #[serde(default)]
     pub(crate) term: u64,
     /// The leader that it has heard of lately.
     pub(crate) leader: Option<LeaderHint>,
     /// It leads itself.
+    #[serde(default)]
     pub(crate) leads: bool,
 }

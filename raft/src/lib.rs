@@ -8,6 +8,7 @@ mod address_book;
 mod admin;
 mod attempt;
 mod auth_error;
+pub mod causes;
 mod clock;
 mod core;
 mod elect;

@@ -5,6 +5,7 @@
 //! silent node keeps its vote unless another node is ready to replace it.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::fmt;
 
 use erlmcp_ledger::{Incarnation, NodeId};
 
@@ -57,6 +58,18 @@ pub(crate) enum Step {
     Forget(NodeId),
     /// Begin to send the log to a node.
     Learn(NodeId),
+}
+
+impl fmt::Display for Step {
+    fn fmt(&self, out: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Step::Finish => write!(out, "finishing an interrupted change of the voting nodes"),
+            Step::HandOver(node) => write!(out, "making node {node} the leader"),
+            Step::Vote(nodes) => write!(out, "changing the voting nodes to {:?}", Vec::from_iter(nodes)),
+            Step::Forget(node) => write!(out, "stopping replication to node {node}"),
+            Step::Learn(node) => write!(out, "starting replication to node {node}"),
+        }
+    }
 }
 
 /// Number of voters for a cluster of `members` nodes.

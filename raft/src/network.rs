@@ -175,8 +175,8 @@ impl RaftNetworkV2<TypeConfig> for RaftPeer {
         // The acknowledged index before this message was sent: an older message may be answered late.
         let (tag, vote) = (self.node.tag(self.id), rpc.vote);
         let acknowledged = self.network.acknowledged.of(tag, vote);
-        let heartbeat = Heartbeat { message: &rpc, word: self.network.majority.word() };
-        let body = if rpc.entries.is_empty() { to_body(&heartbeat) } else { to_body(&rpc) };
+        let heartbeat = || Heartbeat { message: &rpc, word: self.network.majority.word() };
+        let body = if rpc.entries.is_empty() { to_body(&heartbeat()) } else { to_body(&rpc) };
         let answer = self.call(RPCTypes::AppendEntries, APPEND, body, time).await?;
         let before = rpc.prev_log_id.map(|log_id| log_id.index());
         match &answer {

@@ -17,6 +17,7 @@ use hyper_util::client::legacy::connect::{Connect, HttpConnector};
 use hyper_util::rt::{TokioExecutor, TokioTimer};
 use parking_lot::Mutex;
 
+use crate::causes::with_causes;
 use crate::node_tag::NodeTag;
 use crate::peer_answer::ProvenAnswer;
 use crate::peer_auth::PeerAuth;
@@ -165,8 +166,8 @@ impl PeerClient {
             request.headers_mut().extend(proof.clone());
             let answer = match self.lanes[channel as usize].request(request).await {
                 Ok(answer) => answer,
-                Err(error) if error.is_connect() => return Err(unreachable(address, chain(&error))),
-                Err(error) => return Err(lost(address, chain(&error))),
+                Err(error) if error.is_connect() => return Err(unreachable(address, with_causes(&error))),
+                Err(error) => return Err(lost(address, with_causes(&error))),
             };
             match self.auth.verify_answer(&proof, target.node, answer.status(), answer.headers()) {
                 Some(proven) => Ok((answer, proven)),
@@ -246,11 +247,6 @@ pub(crate) fn unreachable(address: &str, problem: String) -> PeerError {
 
 fn lost(address: &str, problem: String) -> PeerError {
     PeerError::Lost { address: address.to_owned(), problem }
-}
-
-/// An error with its causes, on one line.
-fn chain(error: &dyn std::error::Error) -> String {
-    error.source().map_or_else(|| error.to_string(), |cause| format!("{error}: {}", chain(cause)))
 }
 
 #[cfg(test)]

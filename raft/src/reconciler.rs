@@ -113,7 +113,7 @@ async fn round(core: &Arc<Core>, metrics: &Metrics, facts: &Facts, memory: &mut 
         return;
     }
     if let Some(step) = step.as_ref().filter(|step| memory.is_new(Some(step))) {
-        tracing::info!(?step, voters = ?facts.configs, "changing the voting nodes");
+        tracing::info!("{step}");
     }
     let work = async {
         match step.clone() {
@@ -126,7 +126,7 @@ async fn round(core: &Arc<Core>, metrics: &Metrics, facts: &Facts, memory: &mut 
     let is_news = memory.note(step.clone(), core.clock.uptime_ms(), taken.is_ok());
     match (taken, step) {
         (Err(problem), Some(step)) if is_news && core.is_leader() => {
-            tracing::warn!(?step, problem, "cannot change the voting nodes yet, retrying");
+            tracing::warn!(problem, "{step} failed, retrying");
         }
         (Err(problem), step) => tracing::debug!(?step, problem, "cannot change the voting nodes yet"),
         (Ok(()), _) => {}

@@ -169,7 +169,6 @@ impl Core {
         self.leaderless_ms().is_some_and(|ms| ms < millis(self.timing.silence()))
     }
 
-    /// Gathers the status; reads sizes from the disk.
     /// State of the replica. Reads sizes from the disk.
     pub fn status(&self) -> ReplicaStatus {
         let metrics = self.metrics();
@@ -181,6 +180,9 @@ impl Core {
         let leader_contact_ms = if is_leader { Some(0) } else { self.leader_silent_ms() };
         let quorum_ok = self.hears_majority() && metrics.current_leader.is_some();
         let majority_contact_ms = self.majority.silent_ms();
+        // Copied first: a lock taken below would be held while the disk is read.
+        let join_problem = self.join_problem.lock().clone();
+        let turned_away = *self.client.auth.turned_away.lock();
         ReplicaStatus {
             node: self.id(),
             incarnation: self.me.incarnation,
@@ -204,9 +206,9 @@ impl Core {
             committed_at_start: self.majority.begin(),
             peers: self.peers(&metrics, quorum_ok),
             formation: self.formation(&metrics),
-            join_problem: self.join_problem.lock().clone(),
+            join_problem,
             store: self.store_status(),
-            turned_away: *self.client.auth.turned_away.lock(),
+            turned_away,
             problems: self.problems(),
         }
     }

@@ -73,7 +73,7 @@ impl Core {
     }
 
     /// The leader, if this node has heard lately that it leads with a majority.
-    pub(crate) fn known_leader(&self) -> Option<LeaderHint> {
+    pub fn known_leader(&self) -> Option<LeaderHint> {
         self.leader().filter(|_| self.hears_majority())
     }
 

@@ -125,11 +125,8 @@ fn must_leave_room(config: &Config, open_files: OpenFiles) -> Result<(), CliErro
     if room < u64::from(connections.per_node) {
         let per_node = connections.per_node;
         tracing::warn!(
-            room,
-            per_node,
-            files,
-            "the limit on open files allows fewer connections than \
-            connections.per_node"
+            "the limit of {files} open files allows only {room} connections, but connections.per_node is \
+             {per_node}. `erlmcp-node doctor` shows how to raise the limit"
         );
     }
     Ok(())

@@ -1,9 +1,12 @@
 //! Tool parameters that a modern client repeats in `Mcp-Param-*` headers: those annotated `x-mcp-header` in
 //! the input schema.
 
+use serde_json::Value;
+
 use super::raw_json::RawJson;
 
-use serde_json::Value;
+/// Deepest nesting of an input schema that is searched for annotations.
+const SCHEMA_DEPTH_MAX: usize = 16;
 
 /// One annotated parameter of a tool.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -26,8 +29,10 @@ pub fn header_params(tool: &RawJson) -> Vec<HeaderParam> {
     found
 }
 
-/// Recursion is bounded by the depth limit of every message that reaches us.
 fn collect(schema: &Value, path: &mut Vec<String>, found: &mut Vec<HeaderParam>) {
+    if path.len() > SCHEMA_DEPTH_MAX {
+        return;
+    }
     let Some(properties) = schema.get("properties").and_then(Value::as_object) else { return };
     for (name, property) in properties {
         path.push(name.clone());
@@ -44,7 +49,14 @@ mod tests {
     use super::*;
 
     #[test]
-    fn annotated_parameters_are_found_at_any_depth() {
+    fn the_search_ends_at_the_deepest_allowed_nesting() {
+        let schema = r#"{"x-mcp-header":"H","properties":{"p":"#.repeat(30) + "{}" + &"}}".repeat(30);
+        let tool = RawJson::parse(format!(r#"{{"inputSchema":{schema}}}"#)).unwrap();
+        assert_eq!(header_params(&tool).len(), SCHEMA_DEPTH_MAX + 1);
+    }
+
+    #[test]
+    fn annotated_parameters_are_found_in_nested_objects() {
         let tool = r#"{"name":"t","inputSchema":{"type":"object","properties":{
             "region":{"type":"string","x-mcp-header":"Region"},
             "deep":{"type":"object","properties":{"key":{"type":"string","x-mcp-header":"Key"}}},

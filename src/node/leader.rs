@@ -1,4 +1,4 @@
-//! Logs when the cluster has lost its leader, and when it has one again.
+//! Logs each new leader, the loss of the leader, and its return.
 //!
 //! Calls of clients need no leader, so nothing else would show its loss before the lease ends.
 
@@ -20,8 +20,14 @@ pub(super) async fn watch(replica: ReplicaHandle, election_max_ms: u64) {
     let began_ms = clock::monotonic_ms();
     let mut ticks = tokio::time::interval(CHECK_EVERY);
     let mut is_lost = false;
+    let mut logged = None;
     loop {
         ticks.tick().await;
+        if let Some(leader) = replica.known_leader()
+            && logged.replace(leader.id) != Some(leader.id)
+        {
+            tracing::info!("node {} is the leader now", leader.id);
+        }
         let leaderless_ms = replica.leaderless_ms();
         let is_silent = match leaderless_ms {
             Some(ms) => ms > 2 * election_max_ms,

@@ -41,11 +41,11 @@ impl WaitingCalls {
         let (state, bytes_max) =
             ((self.exchange.clone(), Handle::current()), http.body_bytes_max + REST_BYTES);
         routes.post(relay::PATH, bytes_max, &state, |(exchange, data), request| async move {
-            let lost = RelayedAnswer { messages: Vec::new(), outcome: Err(RequestStates::refusal()) };
-            let Some(exchange) = exchange.get().cloned() else { return Ok(to_body(&lost)) };
+            let lost = || RelayedAnswer { messages: Vec::new(), outcome: Err(RequestStates::refusal()) };
+            let Some(exchange) = exchange.get().cloned() else { return Ok(to_body(&lost())) };
             // Given up if the other node gives up.
             let serving = AbortOnDropHandle::new(data.spawn(exchange.answer_relayed(request.read()?)));
-            Ok(to_body(&serving.await.unwrap_or(lost)))
+            Ok(to_body(&serving.await.unwrap_or_else(|_| lost())))
         })
     }
 

@@ -7,7 +7,7 @@
 //! incarnation, or one that cannot be read, counts as 0.
 
 use std::fs;
-use std::io::{self};
+use std::io;
 use std::path::{Path, PathBuf};
 
 use erlmcp_ledger::Incarnation;

@@ -6,4 +6,4 @@ mod store;
 
 pub(super) use changes::{ListChanges, ListChangesReader};
 pub(super) use reader::collect;
-pub(super) use store::{CatalogStore, KINDS, Lists, ServerDescription};
+pub(super) use store::{CatalogStore, Lists, ServerDescription};

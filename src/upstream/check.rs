@@ -9,7 +9,7 @@ use tokio_util::task::TaskTracker;
 use crate::clock;
 use crate::mcp::{Era, ListKind, RequestStates};
 
-use super::catalog::{KINDS, Lists, collect};
+use super::catalog::{Lists, collect};
 use super::connections::{Connections, SharedConnection};
 use super::failure::Failure;
 use super::options::{START_TIMEOUT, UpstreamOptions};
@@ -107,7 +107,7 @@ async fn count_lists(connections: &Connections, found: &[SharedConnection]) -> R
     };
     let mut lists = Lists::default();
     let ask = |method, params| shared.client.ask(era, method, params, START_TIMEOUT).boxed();
-    let mut reading = collect(&ask, description, &connections.state.options, &KINDS).await?;
+    let mut reading = collect(&ask, description, &connections.state.options, &ListKind::ALL).await?;
     reading.put_into(&mut lists);
     let [tools, prompts, resources, templates] = lists.map(|list| list.len());
     let mut text = format!("{tools} tools, {prompts} prompts, {} resources", resources + templates);

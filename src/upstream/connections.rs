@@ -167,8 +167,9 @@ impl Connections {
     pub(super) async fn rest(&self, failure: &Failure, health: &HealthCell, backoff: &mut Backoff) -> bool {
         let pause = backoff.pause(jitter());
         let (upstream, why) = (self.state.name(), failure.for_log());
-        if let Some(times) = health.failed(&failure.to_string(), &why) {
-            tracing::warn!(upstream, why, times, pause_ms = pause.as_millis(), "upstream is not available");
+        if let Some(failures) = health.failed(&failure.to_string(), &why) {
+            let retry_in_ms = pause.as_millis();
+            tracing::warn!(upstream, why, failures, retry_in_ms, "upstream is not available");
         }
         self.state.tried.cancel();
         let woken = async {

@@ -12,7 +12,7 @@ use crate::mcp::{Era, Event, ListKind};
 
 use super::availability::Availability;
 use super::backoff::{Backoff, jitter};
-use super::catalog::{KINDS, ListChangesReader, Lists, collect};
+use super::catalog::{ListChangesReader, Lists, collect};
 use super::client::McpClient;
 use super::connections::{Connections, SharedConnection, given_up};
 use super::failure::Failure;
@@ -174,7 +174,7 @@ impl Supervisor {
             Some(shared) => shared,
             None => self.reopen().await?,
         };
-        let failed = match self.read_lists(&shared, &KINDS).await {
+        let failed = match self.read_lists(&shared, &ListKind::ALL).await {
             Ok(failed) => failed,
             Err(failure) => return Err(given_up(&shared.client, failure).await),
         };
@@ -232,7 +232,7 @@ impl Supervisor {
             let mut reading = collect(&ask, description, &state.options, kinds).await?;
             // Others may have been read meanwhile.
             let newest = state.catalogs.newest(*era);
-            let mut lists: Lists = KINDS.map(|kind| newest.list(kind).items.clone());
+            let mut lists: Lists = ListKind::ALL.map(|kind| newest.list(kind).items.clone());
             reading.put_into(&mut lists);
             state.catalogs.publish(*era, description, &lists);
             reading.notes.iter().for_each(|note| state.note_once(note));
@@ -293,7 +293,7 @@ impl Supervisor {
                     if newest.learn(&connections).await {
                         break WatchEnd::Learned(newest);
                     }
-                    self.refresh(shared, &KINDS, &unread).await
+                    self.refresh(shared, &ListKind::ALL, &unread).await
                 }
             };
             match read {

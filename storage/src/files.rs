@@ -31,7 +31,10 @@ pub(crate) fn sync_all_in(dir: &Path) -> Result<(), StorageError> {
 
 /// Writes `parts`, one after the other, to the file `path` by way of the file `temporary` beside it: all or
 /// nothing.
-pub(crate) fn write_durably(path: &Path, temporary: &Path, parts: &[&[u8]]) -> Result<(), StorageError> {
+///
+/// # Errors
+/// Those of the file system. The file then has its old content or the new one.
+pub fn write_durably(path: &Path, temporary: &Path, parts: &[&[u8]]) -> Result<(), StorageError> {
     let write = || {
         let mut file = File::create(temporary)?;
         for part in parts {

@@ -32,6 +32,7 @@ pub use condition::StoreHealth;
 pub use db::{exists, quarantine};
 pub use error::StorageError;
 pub use faults::Faults;
+pub use files::write_durably;
 pub use key::{ENTRY_BYTES_MAX, META_BYTES_MAX, MetaKey, STATE_KEY_BYTES_MAX, STATE_VALUE_BYTES_MAX};
 pub use log::LogBounds;
 pub use snapshot::{SNAPSHOT_BYTES_MAX, StoredSnapshot};

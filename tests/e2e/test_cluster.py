@@ -86,6 +86,7 @@ def test_the_leader_killed_another_leads_within_two_seconds_and_the_old_one_catc
     print(f"\nnew leader {leader} after {gap:.2f} s; slowest of {len(answered)} calls meanwhile {max(answered):.3f} s")
     assert gap < 2.0
     assert cluster.status(leader)["term"] > term
+    wait_for("the new leader in each log", lambda: all(f"node {leader} is the leader now" in cluster.log_text(node) for node in others))
 
     done = cluster.cli("drain", "--id", str(others[0]), "--url", cluster.url(leader))
     assert done.returncode == 0, done.stderr

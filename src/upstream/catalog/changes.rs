@@ -8,15 +8,13 @@ use tokio::time::Instant;
 
 use crate::mcp::ListKind;
 
-use super::store::KINDS;
-
 /// Announcements within this time are one change.
 const SETTLE: Duration = Duration::from_millis(50);
 /// Longest pause between two readings of lists that an upstream announces as changed and that are not.
 const PAUSE_MAX: Duration = Duration::from_secs(60);
 
-/// Number of announced changes for each of [`KINDS`].
-type Announced = [u64; KINDS.len()];
+/// Number of announced changes for each of [`ListKind::ALL`].
+type Announced = [u64; ListKind::ALL.len()];
 
 /// Announcements of one upstream, from whatever connection.
 #[derive(Debug, Default)]
@@ -45,7 +43,7 @@ impl ListChanges {
     fn mark(&self, hits: impl Fn(ListKind) -> bool) -> bool {
         self.0.send_if_modified(|announced| {
             let mut any = false;
-            for (count, _) in announced.iter_mut().zip(KINDS).filter(|(_, kind)| hits(*kind)) {
+            for (count, _) in announced.iter_mut().zip(ListKind::ALL).filter(|(_, kind)| hits(*kind)) {
                 *count += 1;
                 any = true;
             }
@@ -70,7 +68,8 @@ impl ListChangesReader {
         }
         tokio::time::sleep_until(self.next_at.max(Instant::now() + SETTLE)).await;
         self.seen = *self.announced.borrow_and_update();
-        let changed = KINDS.iter().zip(seen.iter().zip(self.seen)).filter(|(_, (old, new))| **old != *new);
+        let changed =
+            ListKind::ALL.iter().zip(seen.iter().zip(self.seen)).filter(|(_, (old, new))| **old != *new);
         changed.map(|(kind, _)| *kind).collect()
     }
 

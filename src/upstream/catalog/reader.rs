@@ -15,7 +15,7 @@ use crate::mcp::{Item, ListKind, Method, RawJson, RawObject, code};
 use crate::upstream::failure::Failure;
 use crate::upstream::options::UpstreamOptions;
 
-use super::store::{KINDS, Lists, ServerDescription};
+use super::store::{Lists, ServerDescription};
 
 /// Most pages read of one list.
 const PAGES_MAX: usize = 1_000;
@@ -64,7 +64,7 @@ pub(in crate::upstream) async fn collect(
 ) -> Result<ListReading, Failure> {
     let mut reading = ListReading::default();
     let mut asked = FuturesUnordered::new();
-    let declares_none = !KINDS.iter().any(|kind| description.offers(kind.capability()));
+    let declares_none = !ListKind::ALL.iter().any(|kind| description.offers(kind.capability()));
     for kind in kinds.iter().copied() {
         let is_declared = description.offers(kind.capability());
         if is_declared || declares_none && kind == ListKind::Tools {
@@ -177,7 +177,7 @@ mod tests {
             let description =
                 ServerDescription { offers: RawObject::parse(offers).unwrap(), instructions: None };
             let options = UpstreamOptions::new(config::Upstream::new("up"), config::Gateway::default());
-            collect(&ask, &description, &options, &KINDS).await
+            collect(&ask, &description, &options, &ListKind::ALL).await
         }
     }
 

@@ -13,10 +13,7 @@ use crate::mcp::{
 };
 use crate::upstream::failure::Failure;
 
-/// The four kinds, in the order of [`Lists`].
-pub(in crate::upstream) const KINDS: [ListKind; 4] = ListKind::ALL;
-
-/// Entries of the four lists, in the order of [`KINDS`].
+/// Entries of the four lists, in the order of [`ListKind::ALL`].
 pub(in crate::upstream) type Lists = [Vec<Item>; 4];
 
 /// Self-description of an upstream in its handshake.
@@ -114,7 +111,7 @@ impl CatalogStore {
 
     /// Versions of all lists.
     pub(in crate::upstream) fn versions(&self) -> Vec<u64> {
-        let versions = |era| KINDS.map(|kind| self.newest(era).list(kind).version);
+        let versions = |era| ListKind::ALL.map(|kind| self.newest(era).list(kind).version);
         [versions(Era::Legacy), versions(Era::Modern)].concat()
     }
 
@@ -141,7 +138,7 @@ fn publish(sender: &watch::Sender<Arc<Catalog>>, description: &ServerDescription
             resources: list(catalog, lists, 2),
             templates: list(catalog, lists, 3),
         };
-        let alike = KINDS.iter().all(|kind| catalog.list(*kind).version == next.list(*kind).version)
+        let alike = ListKind::ALL.iter().all(|kind| catalog.list(*kind).version == next.list(*kind).version)
             && catalog.offers.0.to_raw().get() == next.offers.0.to_raw().get()
             && catalog.instructions == next.instructions;
         *catalog = Arc::new(next);
@@ -150,7 +147,7 @@ fn publish(sender: &watch::Sender<Arc<Catalog>>, description: &ServerDescription
 }
 
 fn list(old: &Catalog, lists: &Lists, at: usize) -> List {
-    let old = old.list(KINDS[at]);
+    let old = old.list(ListKind::ALL[at]);
     let mut next = List { version: old.version, items: lists[at].clone() };
     next.version += u64::from(!next.is_alike(old));
     next
