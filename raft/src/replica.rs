@@ -13,6 +13,7 @@ use std::time::Duration;
 use erlmcp_ledger::{Budget, Limits, MemberClaim, NodeId};
 use erlmcp_storage::{Options, StorageError, Store, StoreHealth};
 use openraft::async_runtime::WatchReceiver as _;
+use openraft::base::BoxFuture;
 use parking_lot::Mutex;
 use tokio::sync::{SetOnce, mpsc, watch};
 use tokio::task::JoinSet;
@@ -101,7 +102,13 @@ impl Replica {
     ///
     /// # Errors
     /// [`RaftError`] when it would be unsafe or impossible to run.
-    pub async fn start(mut options: ReplicaOptions) -> Result<Self, RaftError> {
+    // Boxed, so that openraft is compiled once, here. An `async fn` is compiled in each crate that awaits it.
+    #[inline(never)]
+    pub fn start(options: ReplicaOptions) -> BoxFuture<'static, Result<Self, RaftError>> {
+        Box::pin(Self::open(options))
+    }
+
+    async fn open(mut options: ReplicaOptions) -> Result<Self, RaftError> {
         let identity = options.identity.clone();
         if identity.removed {
             return Err(RaftError::Removed { node: identity.node_id });

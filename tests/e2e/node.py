@@ -23,9 +23,13 @@ SCRIPT = ROOT / "scripts" / "start-cluster.sh"
 NO_BALANCER = {"ERLMCP_DRAIN_NOTICE_MS": "0", "ERLMCP_ADMIN_TOOLS": "true"}
 
 
-def wait_for(what, claim, seconds=60.0, every=0.02):
-    """Returns what `claim` returns once it is truthy; an exception of its own counts as "not yet"."""
-    end = time.monotonic() + seconds
+def wait_for(what, claim, seconds=60.0, every=None):
+    """Returns what `claim` returns once it is truthy; an exception of its own counts as "not yet".
+
+    `every` is the pause between two checks in seconds. By default it grows from 0.02 to 0.1, which saves processor time.
+    """
+    begun = time.monotonic()
+    end = begun + seconds
     last = None
     while time.monotonic() < end:
         try:
@@ -34,7 +38,7 @@ def wait_for(what, claim, seconds=60.0, every=0.02):
                 return last
         except (OSError, ValueError, KeyError, urllib.error.URLError) as error:
             last = error
-        time.sleep(every)
+        time.sleep(every or min(0.1, 0.02 + (time.monotonic() - begun) / 20))
     raise AssertionError(f"{what}: not within {seconds} s; last seen: {last!r}")
 
 
@@ -170,7 +174,7 @@ class Node:
             assert self.process.poll() is None, f"the node ended: {self.log_text()}"
             return request(f"{self.url}/readyz")[0] == 200
 
-        wait_for(f"node {self.node} ready", ready, seconds, every=0.005)
+        wait_for(f"node {self.node} ready", ready, seconds)
         return self
 
     def log_text(self):

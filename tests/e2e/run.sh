@@ -26,7 +26,7 @@ fi
 if ! command -v promtool >/dev/null && [[ ! -x target/prometheus/usr/bin/promtool ]] && command -v apt-get >/dev/null; then
     fetched=$(mktemp -d)
     fetch() { (cd "$fetched" && apt-get download -qq prometheus) >/dev/null 2>&1; }
-    fetch || { apt-get update -qq || sudo -n apt-get update -qq; } >/dev/null 2>&1 && fetch || true
+    fetch || { { apt-get update -qq || sudo -n apt-get update -qq; } >/dev/null 2>&1 && fetch; } || true
     if ls "$fetched"/prometheus_*.deb >/dev/null 2>&1; then dpkg -x "$fetched"/prometheus_*.deb target/prometheus; fi
     rm -r "$fetched"
 fi

@@ -18,7 +18,7 @@ struct Within<K, T>(Vec<(K, T)>);
 
 impl<K, T> Default for Within<K, T> {
     fn default() -> Self {
-        Self(Vec::new())
+        Self(Vec::with_capacity(16))
     }
 }
 
@@ -239,7 +239,7 @@ fn write_process(state: &State, names: &Names, process: &Process, out: &mut Byte
     out.append(&mut permits);
     out.push(251);
     let answers = process.answers.iter().map(|(id, answer)| {
-        let mut out = Bytes::new();
+        let mut out = Bytes::with_capacity(32);
         write_id(names, node, instance, *id, &mut out);
         match answer {
             Ok(grant) => {
@@ -279,7 +279,7 @@ fn node_of(request: &Request) -> NodeId {
 
 /// A message, if it is about `node`.
 fn write_message(state: &State, names: &Names, node: NodeId, message: &Message) -> Option<Bytes> {
-    let mut out = Bytes::new();
+    let mut out = Bytes::with_capacity(32);
     match message {
         Message::Request(instance, sent_ms, request) if node_of(request) == node => {
             let sender = state.processes.iter().find(|process| process.identity.instance == *instance);
@@ -341,7 +341,7 @@ fn write_share(state: &State, names: &Names, node: NodeId, share: &Share, out: &
 
 /// All that concerns one node. Its number does not: nodes are alike.
 fn write_node(state: &State, names: &Names, node: NodeId) -> Bytes {
-    let mut out = Bytes::with_capacity(96);
+    let mut out = Bytes::with_capacity(256);
     if let Some(member) = state.ledger.members().get(&node) {
         out.extend([names.incarnations.of(node, member.incarnation), u8::from(member.draining)]);
     }
@@ -362,7 +362,8 @@ fn write_node(state: &State, names: &Names, node: NodeId) -> Bytes {
 pub fn key(state: &State, form: &Form) -> u128 {
     let names = Names::of(state);
     let limits = state.ledger.limits();
-    let mut out = vec![small(limits.connections), lease(limits.lease_ms), state.rejoins];
+    let mut out = Bytes::with_capacity(512);
+    out.extend([small(limits.connections), lease(limits.lease_ms), state.rejoins]);
     let silent = state.silent_part();
     write_part(Some(&silent), &mut out);
     out.push(u8::from(silent.want > 0));
