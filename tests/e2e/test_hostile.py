@@ -1,6 +1,6 @@
 """One hostile client at 127.0.0.2 must not affect another client at 127.0.0.1, and the node must free its resources afterwards.
 
-The attacks of `hostile.py` run for 2 s, most in pairs, and up to twice more if the p99 latency is too high; `ERLMCP_HOSTILE_S=30` sets another time, `-k`
+The attacks of `hostile.py` run for 2 s, most in pairs; if the p99 latency is too high, each is measured alone, up to three times. `ERLMCP_HOSTILE_S=30` sets another time, `-k`
 selects attacks. Memory, open files and child processes are read from the kernel. The p99 latency of the other client may be at most
 25 ms, or twice as high as beside as many harmless calls.
 """
@@ -25,7 +25,7 @@ pytestmark = pytest.mark.latency
 
 SECONDS = float(os.environ.get("ERLMCP_HOSTILE_S", "2"))
 HONEST_RATE = 100
-# Measurements of an attack, at most; one within the bound is enough.
+# Measurements of an attack alone, at most; one within the bound is enough.
 ROUNDS = 3
 # The attacker, the children and the node share the processors: below this the ratio says more of the scheduler than of the node.
 P99_MS_MIN = float(os.environ.get("ERLMCP_HOSTILE_P99_MS", "25"))
@@ -233,31 +233,34 @@ def p99_beside_harmless(place, rate):
     return P99_BESIDE[rate]
 
 
-@pytest.mark.parametrize("names", TOGETHER, ids="-".join)
-def test_another_client_is_not_affected_by(names, place, before):
+def stays_quick_beside(names, place, before):
+    """Runs the attacks once and tells whether the p99 latency was within its bound. An error or too much memory fails at once."""
     node, honest, observed = place
-    rates, failures, rss, files = [rate_of(name) for name in names], [], 0, 0
-    for _ in range(ROUNDS):
-        honest.take()
-        observed.take()
-        with ThreadPoolExecutor() as threads:
-            done = list(threads.map(lambda name, rate: attack(name, node.base, rate), names, rates))
-        failed, p99 = honest.take()
-        most = observed.take()
-        failures, rss, files = failures + failed, max(rss, most[0]), max(files, most[1])
-        print(
-            f"\n{json.dumps(done)}; honest: {len(failures)} failures, "
-            f"p99 {p99:.1f} ms; RSS +{(rss - before[0]) >> 20} MB, files +{files - before[1]}"
-        )
-        # A thousand connections that close at once delay calls: the next attack is measured after that.
-        wait_for("the attacker's connections are closed", lambda: not connections_of_attacker(node.base), seconds=20)
-        # The machine may have been busy with something else for a moment. What an attack does, it does each time.
-        is_quick = p99 <= P99_MS_MIN or p99 <= 2 * p99_beside_harmless(place, max(rates))
-        if is_quick:
-            break
+    rates = [rate_of(name) for name in names]
+    honest.take()
+    observed.take()
+    with ThreadPoolExecutor() as threads:
+        done = list(threads.map(lambda name, rate: attack(name, node.base, rate), names, rates))
+    (failures, p99), (rss, files) = honest.take(), observed.take()
+    print(
+        f"\n{json.dumps(done)}; honest: {len(failures)} failures, "
+        f"p99 {p99:.1f} ms; RSS +{(rss - before[0]) >> 20} MB, files +{files - before[1]}"
+    )
+    # A thousand connections that close at once delay calls: the next attack is measured after that.
+    wait_for("the attacker's connections are closed", lambda: not connections_of_attacker(node.base), seconds=20)
     assert not failures, failures[:3]
     assert rss - before[0] < RSS_MAX
-    assert is_quick, f"p99 {p99:.1f} ms"
+    return p99 <= P99_MS_MIN or p99 <= 2 * p99_beside_harmless(place, max(rates))
+
+
+@pytest.mark.parametrize("names", TOGETHER, ids="-".join)
+def test_another_client_is_not_affected_by(names, place, before):
+    # Pairs only save time. The bound is for one attack, and a slow machine may not keep it for two.
+    if len(names) > 1 and stays_quick_beside(names, place, before):
+        return
+    for name in names:
+        # The machine may have been busy with something else for a moment. What an attack does, it does each time.
+        assert any(stays_quick_beside([name], place, before) for _ in range(ROUNDS)), f"the p99 latency beside {name} is too high"
 
 
 def test_the_node_has_freed_its_resources_after_the_attacks(place, before):
