@@ -67,9 +67,9 @@ pub(crate) async fn run(core: Arc<Core>) {
         let _ = tokio::time::timeout(ATTEMPT_TIME, core.transfer_here(None)).await;
         match core.ask_who_leads().await.filter(|leader| leader.id != core.id()) {
             Some(leader) => {
-                tracing::warn!(leader = leader.id, %obstacle, "another node leads now");
+                tracing::warn!(leader = leader.id, %obstacle, "handed the leadership to another node");
             }
-            None => tracing::warn!(%obstacle, "this node should not lead, but no other takes over"),
+            None => tracing::warn!(%obstacle, "cannot hand the leadership to another node"),
         }
     }
 }

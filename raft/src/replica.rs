@@ -123,7 +123,7 @@ impl Replica {
         let store = open_store(&mut options)?;
         // The store is locked by now, so no other process runs in this directory.
         if let Err(error) = options.identity.count_start(&options.dir) {
-            tracing::warn!(%error, "this node gets its quota only when that of its last process has ended");
+            tracing::warn!(%error, "cannot record this start; waiting for the previous lease to end");
         }
         let keeper = IdentityKeeper::new(&options.dir, options.identity.clone());
         let store_closing = CancellationToken::new();

@@ -112,7 +112,7 @@ impl Collector {
         let is_news = error.is_unwanted || self.traces.is_none();
         if is_news && !self.is_said.swap(true, Ordering::Relaxed) {
             let (endpoint, why) = (client.url().to_string(), error.why);
-            tracing::warn!(endpoint, why, "the collector does not take metrics");
+            tracing::warn!(endpoint, why, "the collector does not accept metrics");
         }
     }
 

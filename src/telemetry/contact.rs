@@ -94,7 +94,7 @@ impl CollectorContact {
             self.refused.notify_one();
         } else if let LastReport::Lost { dropped } = *reported {
             let dropped = self.dropped() - dropped;
-            tracing::info!(endpoint = self.endpoint, dropped, "the collector takes traces again");
+            tracing::info!(endpoint = self.endpoint, dropped, "the collector accepts traces again");
             *reported = LastReport::Well(None);
         }
     }
@@ -127,7 +127,7 @@ impl CollectorContact {
             tracing::warn!(
                 endpoint,
                 why,
-                "the collector does not take traces; further failures are only counted"
+                "the collector does not accept traces; further failures are only counted"
             );
             *reported = LastReport::Lost { dropped: self.dropped() };
         }

@@ -109,13 +109,13 @@ def test_a_collector_that_fails_and_comes_back_is_told_twice_and_costs_little(fa
     until("the log says that it is lost", lambda: len(told(node)) == 1)
     calls.run(1)
     grown = memory(node) - before
-    assert "does not take traces" in told(node)[0] and dropped(node) > 0
+    assert "does not accept traces" in told(node)[0] and dropped(node) > 0
     if fault == "is away":
         collector = Collector(collector.port)
     else:
         collector.behaviour = "takes"
     until("the log says that it is back", lambda: len(told(node)) == 2)
-    assert "takes traces again" in told(node)[1] and "dropped=" in told(node)[1]
+    assert "accepts traces again" in told(node)[1] and "dropped=" in told(node)[1]
     collector.behaviour = "hangs"
     until("spans wait", lambda: dropped(node) > 0)
     began = time.monotonic()
