@@ -126,13 +126,22 @@ pub(crate) fn read(
     from: u64,
     to_excluded: u64,
 ) -> Result<Vec<(u64, Vec<u8>)>, StorageError> {
+    repeat_if_cut(engine, |edges| {
+        engine.run("read the log", |trees| match read_between(trees, edges, from, to_excluded) {
+            Err(Trouble::Record(what)) => Ok(Err(what)),
+            other => Ok(Ok(other?)),
+        })
+    })
+}
+
+/// Repeats `read` until no entries were removed while it ran. Its inner error describes a damaged record.
+fn repeat_if_cut<T>(
+    engine: &Engine,
+    read: impl Fn(Edges) -> Result<Result<T, String>, StorageError>,
+) -> Result<T, StorageError> {
     loop {
         let edges = *engine.edges();
-        let found =
-            engine.run("read the log", |trees| match read_between(trees, edges, from, to_excluded) {
-                Err(Trouble::Record(what)) => Ok(Err(what)),
-                other => Ok(Ok(other?)),
-            })?;
+        let found = read(edges)?;
         // The lock on the edges is free while records are read, so appends need not wait. Entries that were
         // cut off meanwhile are not damage, and entries that replaced them must not be mixed with the old
         // ones.
@@ -300,6 +309,20 @@ mod tests {
     use super::*;
     use crate::record;
     use crate::{Options, Store};
+
+    #[test]
+    fn a_read_is_repeated_if_the_log_was_truncated_meanwhile() {
+        let dir = tempfile::tempdir().unwrap();
+        let store = Store::create(dir.path(), Options { min_free_bytes: 0, ..Options::default() }).unwrap();
+        store.append((0..10).map(|index| (index, vec![1])).collect(), Box::new(|_| {})).unwrap();
+        let last = repeat_if_cut(store.engine(), |edges| {
+            if edges.last == Some(9) {
+                store.truncate_from(5, Box::new(|_| {}))?;
+            }
+            Ok(Ok(edges.last))
+        });
+        assert_eq!(last.unwrap(), Some(4));
+    }
 
     #[test]
     fn a_truncation_that_stops_halfway_leaves_no_gap() {
