@@ -60,8 +60,8 @@ def test_the_last_node_keeps_its_clients_and_serves_again_after_a_restart(new_cl
         crowd.want(**{f"n{last}": PART - 50})
         wait_for("a place is free", lambda: ready(cluster, last) == 200, 2 * CLIENTS_S)
         crowd.want(**{f"n{last}": 2 * PART})
-        wait_for("it admits up to its part", lambda: watch.count()[last] >= PART * 975 // 1000, 2 * CLIENTS_S)
-        assert ready(cluster, last) == 503, "nothing is free"
+        is_full = lambda: watch.count()[last] >= PART * 975 // 1000 and ready(cluster, last) == 503
+        wait_for("it admits up to its part, and then is not ready", is_full, 2 * CLIENTS_S)
         crowd.want(**{f"n{last}": 0})
         wait_for("they have left", lambda: watch.count()[last] == 0, CLIENTS_S)
 
