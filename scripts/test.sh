@@ -62,7 +62,7 @@ end_to_end() {
 }
 
 # Without a test among the targets, cargo would build the dependencies with other features, and later once more.
-shown cargo build --quiet --workspace --bin erlmcp-node --bin erlmcp-load --test tidy || exit 1
+shown cargo build --quiet --workspace --bin erlmcp-node --test tidy || exit 1
 
 start_in_idle_time 'cargo build --quiet --workspace --tests --bins'
 end_to_end alone

@@ -4,7 +4,7 @@
 #   tests/e2e/run.sh GROUP...                   alone, latency, stress, parallel, model; see docs/testing.md
 #   tests/e2e/run.sh tests/e2e/test_limit.py    pytest with these arguments, one test after another
 #   tests/e2e/run.sh --install                  only makes the Python environment and fetches Prometheus
-# ERLMCP_BIN names another binary to test.
+# ERLMCP_BIN names another binary to test. E2E_WORKERS: how many files of the group parallel run at a time (3, at most 4).
 set -euo pipefail
 here=$(dirname "$(readlink -f "${BASH_SOURCE[0]}")")
 cd "$here/../.."
@@ -48,7 +48,7 @@ while (($#)); do
         alone) run -s --durations=15 -m "alone and not latency" tests/e2e ;;
         latency) run -s --durations=5 -m latency tests/e2e ;;
         stress) run -s --durations=5 tests/cluster_stress ;;
-        parallel) run -n 3 --dist loadfile --no-loadscope-reorder --durations=15 -m "not (alone or latency or computes)" tests/e2e ;;
+        parallel) run -n "${E2E_WORKERS:-3}" --dist loadfile --no-loadscope-reorder --durations=15 -m "not (alone or latency or computes)" tests/e2e ;;
         model) run --durations=2 -m computes tests/e2e ;;
         *)
             run -s --durations=5 "$@"
