@@ -12,7 +12,7 @@
 #
 #   throughput  the most requests a second
 #   latency     percentiles at half of that
-#   scaling     100 to 100,000 clients: how fast they are let in, and what each costs
+#   scaling     100 to 100,000 clients: how fast they are admitted, and what each costs
 #   sustained   100,000 clients for five minutes: is one lost?
 #   failure     the leader is killed, 20 times (--quick: once), then another node: time until another node leads, until
 #               the others have noticed it, until its clients are back, and until the whole limit can be used again

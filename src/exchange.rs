@@ -65,7 +65,7 @@ pub struct ExchangeOptions {
     pub config: Arc<ServiceConfig>,
     /// Open `subscriptions/listen` streams; [`LISTENERS_MAX`] but in tests.
     pub listeners_max: usize,
-    /// Whether new clients are let in.
+    /// Whether new clients are admitted.
     pub drain: DrainState,
     /// Cancelled to drain: listening streams end with a result, own tasks stop.
     pub stop: CancellationToken,

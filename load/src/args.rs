@@ -34,7 +34,7 @@ pub(crate) enum Task {
     #[command(after_help = "Example: erlmcp-load hold tcp://127.0.0.1:9101 tcp://127.0.0.1:9102 \
         --connections 20000 --expect lost=0")]
     Hold(HoldArgs),
-    /// Print what the nodes of a cluster say about themselves
+    /// Print the metrics that the nodes of a cluster report
     #[command(after_help = "Example: erlmcp-load stats 127.0.0.1:8080 127.0.0.1:8081")]
     Stats(StatsArgs),
     /// Serve the same requests with the least possible work, to compare a server with it

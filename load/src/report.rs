@@ -140,7 +140,7 @@ impl<'a> Report<'a> {
 
     pub(crate) fn to_text(&self) -> String {
         let mut text = format!(
-            "clients  {:.0} a second were let in, {} connections are open at the end\n",
+            "clients  {:.0} a second were admitted, {} connections are open at the end\n",
             self.connects_per_s, self.open
         );
         for (name, Held { connections, server_kb, kernel_kb }) in &self.transports {

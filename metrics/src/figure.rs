@@ -225,12 +225,12 @@ figures! {
 /// Beginning of the document.
 const ABOUT: &str = "\
 # Metrics
-Every node has these figures at `/metrics` on its HTTP port, in the format of Prometheus, or in OpenMetrics \
+Every node has these metrics at `/metrics` on its HTTP port, in the format of Prometheus, or in OpenMetrics \
 if the client accepts it. They are those of this node alone; Prometheus adds up the nodes. How to set it up: \
 [observability](observability/README.md).
 
 Counters begin at 0 when the node starts. Times are in seconds. The names that begin with `mcp_` follow the \
-OpenTelemetry conventions for MCP. A figure with a label has a value for each thing that the label names. If \
+OpenTelemetry conventions for MCP. A metric with a label has one series for each value of that label. If \
 there are more than 200 of them, the others are counted together as `_OTHER`; so are unknown methods and \
 error codes.
 

@@ -21,7 +21,7 @@ pub(crate) struct Hello {
     /// The term of the node that answers.
     #[serde(default)]
     pub(crate) term: u64,
-    /// The leader that it has heard of lately.
+    /// The leader with which it had recent contact.
     pub(crate) leader: Option<LeaderHint>,
     /// It leads itself.
     #[serde(default)]

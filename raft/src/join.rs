@@ -232,7 +232,7 @@ pub(crate) async fn look_for_the_first_group(core: Arc<Core>) {
         let ours = core.hello();
         let mut others = greet(&core).await.into_iter();
         if let Some((address, _)) = others.find(|(_, theirs)| yields(&ours, theirs)) {
-            let elsewhere = format!("{address} belongs to another, which is larger");
+            let elsewhere = format!("{address} belongs to a larger cluster");
             let (node, cluster_id) = (core.id(), core.started_as.cluster_id.clone());
             core.fail(Fatal::SecondGroup { node, cluster_id, elsewhere });
             return;

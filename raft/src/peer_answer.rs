@@ -37,7 +37,7 @@ impl ProvenAnswer {
 }
 
 impl PeerAuth {
-    /// The headers that prove an answer to the request with `headers`; none if that has no nonce of ours.
+    /// The headers that prove an answer to the request with `headers`; none if it has no valid nonce.
     /// `body` is `None` for a stream.
     #[must_use]
     pub fn sign_answer(&self, headers: &HeaderMap, status: StatusCode, body: Option<&[u8]>) -> HeaderMap {

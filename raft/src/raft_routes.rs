@@ -60,7 +60,7 @@ async fn append(core: Arc<Core>, request: PeerRequest) -> PeerReply {
             core.majority.note_word(&vote, committed.as_ref(), word);
         }
     };
-    // The answer may wait for the disk. The leader is heard before that.
+    // Record the contact with the leader first: the answer may wait for the disk.
     let is_known = core.metrics().vote == vote;
     if is_known {
         note();

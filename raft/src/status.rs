@@ -164,7 +164,7 @@ impl Core {
         Some(leader_ms.max(self.majority.silent_ms()?))
     }
 
-    /// Whether this node has heard lately of a leader with a majority.
+    /// Whether this node has had recent contact with a leader that has a majority.
     pub(crate) fn hears_majority(&self) -> bool {
         self.leaderless_ms().is_some_and(|ms| ms < millis(self.timing.silence()))
     }

@@ -1,6 +1,6 @@
 //! The way to the leader, for all that only the leader can do: renewals, orders of operators, joining.
 //!
-//! Most often a node knows the leader and reaches it. A node that has not heard of the leader lately asks the
+//! Most often a node knows the leader and reaches it. A node without recent contact with the leader asks the
 //! others who leads: its own core may be waiting for the disk while they have elected another one. If the
 //! leader does not answer here although others reach it, one of them passes the request on.
 
@@ -46,7 +46,7 @@ pub(crate) enum Way {
 pub(crate) struct Passed {
     pub(crate) path: String,
     pub(crate) body: Box<RawValue>,
-    /// The sender, once a member has passed it on. Nobody passes it on twice.
+    /// The sender, once a member has passed it on. A request is passed on only once.
     #[serde(default)]
     pub(crate) from: Option<String>,
 }
@@ -72,7 +72,7 @@ impl Core {
         Some(Way::Through(helpers.swap_remove(turn)))
     }
 
-    /// The leader, if this node has heard lately that it leads with a majority.
+    /// The leader, if it recently confirmed to this node that it has a majority.
     pub fn known_leader(&self) -> Option<LeaderHint> {
         self.leader().filter(|_| self.hears_majority())
     }

@@ -33,7 +33,7 @@ pub(super) struct Offenders {
     known: Mutex<HashMap<IpAddr, Offender>>,
     /// When old addresses were last forgotten.
     cleaned_ms: AtomicU64,
-    /// No address is blocked from then on, so that nobody waits for the lock.
+    /// End of the last block. After this time, checks skip the lock.
     last_end_ms: AtomicU64,
 }
 

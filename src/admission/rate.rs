@@ -122,7 +122,7 @@ pub enum TurnedAway {
     TooFast,
 }
 
-/// New connections that a node takes a second, whoever opens them.
+/// New connections that a node accepts each second, from all clients together.
 pub struct AcceptRate(RateLimiter<NotKeyed, InMemoryState, DefaultClock>);
 
 impl AcceptRate {

@@ -72,7 +72,7 @@ pub struct Upstream {
 pub struct UpstreamCounts {
     /// Requests passed on.
     pub calls: u64,
-    /// Requests that ended in an error of ours, not those that the upstream answered with one.
+    /// Requests that ended in an error of the node, not those that the upstream answered with one.
     pub failures: u64,
     /// Lines or events that were no JSON-RPC message, or longer than the limit.
     pub invalid: u64,

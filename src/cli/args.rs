@@ -245,7 +245,7 @@ pub(super) enum BudgetCommand {
     /// Limit the requests to an upstream, or all messages, over all nodes together
     #[command(after_help = "Example: erlmcp-node budget set github --rate 5000/h --burst 100\n\
         Example: erlmcp-node budget set cluster --rate 20000/s\n\
-        The nodes share a budget out by demand, so one of them can use nearly all of it.\n\
+        A budget is divided among the nodes by demand, so one node can use nearly all of it.\n\
         Further requests get an error with the time until the next one is allowed.\n\
         The budget is kept when nodes restart.")]
     Set(SetBudgetArgs),

@@ -76,7 +76,7 @@ pub enum CliError {
         /// Its mode.
         mode: u32,
     },
-    /// A file or directory of ours.
+    /// A file or directory of the node.
     #[error("cannot {what} {}: {source}", path.display())]
     File {
         /// Step that failed.

@@ -1,5 +1,5 @@
 //! The program as the first process of a container: it runs itself as a child, passes signals on, and removes
-//! the processes that upstreams leave behind. Nobody else would, and each keeps its process id.
+//! the processes that upstreams leave behind. Otherwise each of them would keep its process id.
 
 use std::os::unix::process::CommandExt as _;
 use std::process::{Command, ExitCode};

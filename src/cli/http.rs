@@ -59,7 +59,7 @@ pub enum CallError {
         dir: String,
     },
     /// An action was sent, but its result is unknown.
-    #[error("{url} may or may not have done it ({why}); check with: erlmcp-node status")]
+    #[error("{url} may or may not have carried out the command ({why}); check with: erlmcp-node status")]
     Unknown {
         /// URL of the call.
         url: String,

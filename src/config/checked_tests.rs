@@ -51,7 +51,7 @@ fn a_list_is_taken_as_it_is_and_tells_what_to_advertise() {
 }
 
 #[test]
-fn a_node_listens_where_the_others_are_told_to_reach_it() {
+fn a_node_listens_on_the_address_that_the_others_use_for_it() {
     let listens = |flags: &[(&str, &str)], peer: &str| {
         let text = format!("[[cluster.nodes]]\nid = 7\npeer = \"{peer}\"\n");
         config(7, flags, &text).unwrap().peer_listen.to_string()
@@ -108,7 +108,7 @@ fn a_trusted_proxy_is_an_address_or_a_block_and_nothing_else() {
 }
 
 #[test]
-fn files_lie_below_the_data_directory_unless_told_otherwise() {
+fn files_are_in_the_data_directory_by_default() {
     let config = |flags: &[(&str, &str)]| config(2, flags, "").unwrap();
     let auto = config(&[("cluster.data_dir", "/d")]);
     assert_eq!(auto.node_dir, PathBuf::from("/d/cluster2"));
@@ -208,7 +208,7 @@ fn a_lease_that_the_ledger_refuses_does_not_pass_config_check() {
 }
 
 #[test]
-fn what_the_cluster_is_founded_with_has_the_range_of_the_ledger() {
+fn initial_cluster_limits_have_the_ranges_of_the_ledger() {
     let of_the_ledger = ["connections.global", "quota.lease_ms", "budget.messages_per_second"];
     let default = config(1, &[], "").unwrap();
     assert_eq!(founded(&default), (Limits::default(), Budget::default()));

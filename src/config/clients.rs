@@ -51,7 +51,7 @@ section! {
     /// A call in a session that takes longer is answered as an event stream, which survives a lost
     /// connection.
     sse_after_ms: u64 = 1000, 0..=600_000, "milliseconds";
-    /// Connections of this node by all transports. The lower one of this and connections.per_node holds.
+    /// Connection limit of this node over all transports. If connections.per_node is lower, that applies.
     connections_max: u32 = 25_000, 1..=1_000_000, "connections";
 }
 
@@ -59,8 +59,8 @@ section! {
     /// Clients over plain TCP: one JSON-RPC message a line.
     Tcp: Default = "tcp";
 
-    /// Address for them. "auto" is 127.0.0.1 with the port from port_base, "off" opens none. Addresses that
-    /// other machines can reach need connections.insecure.
+    /// Address for clients over plain TCP. "auto" is 127.0.0.1 with the port from port_base, "off" opens no
+    /// port. Addresses that other machines can reach need connections.insecure.
     listen: Listen = "auto", Kind::Listen;
 }
 

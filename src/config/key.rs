@@ -291,7 +291,7 @@ mod tests {
     }
 
     #[test]
-    fn a_text_where_a_number_belongs_is_told_so() {
+    fn a_text_in_place_of_a_number_is_reported() {
         let key = key("connections.per_node");
         let wanted = key.check(&key.parse("many"));
         assert_eq!(wanted, Err("a whole number between 1 and 1000000".to_string()));

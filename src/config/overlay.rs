@@ -30,7 +30,7 @@ const OTEL_VARIABLES: &[(&str, &str)] = &[
     ("OTEL_TRACES_SAMPLER", "telemetry.trace_sample_ratio"),
 ];
 
-/// Variables of ours that are no keys: read by the command line and by the scripts.
+/// `ERLMCP_` variables that are not keys: the command line and the scripts read them.
 const OTHER_VARIABLES: &[&str] = &[
     "ERLMCP_BIN",
     "ERLMCP_CONFIG",

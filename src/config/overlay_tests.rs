@@ -118,7 +118,7 @@ fn a_missing_required_key_is_named() {
 }
 
 #[test]
-fn all_faults_are_told_at_once() {
+fn all_errors_are_reported_at_once() {
     let error = read(&["[connections]\nper_node = 0\nglobal = 0\nx = 1\n"], &[], &[]).unwrap_err();
     assert_eq!(error.lines().count(), 3, "{error}");
 }

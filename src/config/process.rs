@@ -17,21 +17,20 @@ section! {
     /// Address of an OpenTelemetry collector that gets traces by OTLP over HTTP. "" means none. While no
     /// collector listens there, the node makes no traces.
     otlp_endpoint: String = "http://localhost:4318", Kind::Text { empty: true };
-    /// File with the certificate of an authority that the collector's certificate is from, for https with an
-    /// authority of your own.
+    /// File with the certificate of your own certificate authority, if the collector uses https with one.
     otlp_ca_file: String = "", Kind::Text { empty: true };
-    /// Part of the requests that are traced. Clients that send trace context decide for themselves.
+    /// Fraction of the requests that are traced. Clients that send trace context decide for themselves.
     trace_sample_ratio: f64 = 0.1, Kind::Ratio;
-    /// Most requests that are traced in a second, whatever clients decide.
+    /// Limit on the requests that are traced each second, even if clients request more traces.
     spans_per_second_max: u32 = 1000, 1..=1_000_000, "requests";
 }
 
 section! {
-    /// Figures of the cluster.
+    /// Metrics that the nodes exchange.
     Monitor: Default = "monitor";
 
-    /// Time between two messages with which a node sends its figures to the others. A node is shown as gone
-    /// when it has sent nothing for three times as long.
+    /// Interval at which a node sends its metrics to the others. After three missed intervals, status shows
+    /// the node as "gone".
     sync_interval_ms: u64 = 1000, 100..=60_000, "milliseconds";
 }
 
@@ -39,9 +38,10 @@ section! {
     /// Access of operators.
     Admin: Default = "admin";
 
-    /// Address for health checks and operators, which clients cannot fill. "auto" is 127.0.0.1 with the port
-    /// from port_base, "off" opens none. Commands on the same machine use admin.sock in the data directory
-    /// instead. Addresses that other machines can reach need connections.insecure.
+    /// Address for health checks and operators. It answers even when clients use all connections. "auto" is
+    /// 127.0.0.1 with the port from port_base, "off" opens no port. Commands on the same machine use
+    /// admin.sock in the data directory instead. Addresses that other machines can reach need
+    /// connections.insecure.
     listen: Listen = "auto", Kind::Listen;
     /// File with the token for operator commands, mode 0600. "auto" is admin.token in the node's data
     /// directory, created by init.

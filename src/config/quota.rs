@@ -26,7 +26,7 @@ section! {
     /// "never" of earlier versions now means 30000 with `quota.guaranteed_percent` = 6400.
     lease_ms: Lease = 30_000,
         Kind::IntOr { min: LEASE_MS_MIN as i64, max: LEASE_MS_MAX as i64, word: "never" };
-    /// Connections that a node goes on serving without contact to the cluster, in percent of its even share
+    /// Connections that a node keeps serving without contact to the cluster, in percent of its even share
     /// of `connections.global`. They stay reserved for a node that is lost until it is removed. Used only
     /// when the cluster is formed; later change it with `erlmcp-node quota set`.
     guaranteed_percent: u32 = 100, 0..=GUARANTEED_PERCENT_MAX as i64, "percent";

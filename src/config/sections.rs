@@ -132,7 +132,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_default_of_the_structs_is_what_nobody_setting_anything_gives() {
+    fn the_defaults_of_the_structs_equal_an_empty_configuration() {
         let settings = Settings::read(&Sources::default()).unwrap();
         let loaded = Config::check(1, settings).unwrap().sections;
         assert_eq!(format!("{:?}", Sections::default()), format!("{loaded:?}"));

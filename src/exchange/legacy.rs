@@ -195,7 +195,7 @@ impl Exchange {
         RpcError::new(refusal.code(), text).with_status(refusal.status()).with_data(&data)
     }
 
-    /// A refusal of ours counts by its reason; an upstream's own error never has its status.
+    /// A refusal of the node counts by its reason; an upstream's own error never has its status.
     fn count_refusal(&self, fault: &RpcError) {
         let refusal = Refusal::by_code(fault.code).filter(|refusal| refusal.status() == fault.status);
         if let Some(refusal) = refusal {

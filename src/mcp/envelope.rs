@@ -21,7 +21,7 @@ pub enum Message {
     Request(Request),
     /// Expects no answer.
     Notification(Notification),
-    /// Answers a request of ours.
+    /// Answers a request of the node.
     Response(Response),
 }
 
@@ -90,7 +90,7 @@ impl Notification {
     }
 }
 
-/// An answer to a request of ours.
+/// An answer to a request of the node.
 #[derive(Clone, Debug)]
 pub struct Response {
     /// The id that we gave; `None` for an error without one.

@@ -41,13 +41,13 @@ impl Id {
         }
     }
 
-    /// An id that we mint ourselves, from an integer.
+    /// An id for a request of the node, from an integer.
     #[must_use]
     pub fn from_number(number: u64) -> Id {
         Id(number.to_smolstr())
     }
 
-    /// An id that we mint ourselves, from text.
+    /// An id for a request of the node, from text.
     #[must_use]
     pub fn from_text(text: &str) -> Id {
         Id(serde_json::Value::from(text).to_smolstr())

@@ -1,6 +1,6 @@
 //! Protocol errors: the `error` that a client gets if its message cannot be served.
 //!
-//! A fault is the answer to one request. "No" for reasons of load is a refusal, and a failure of ours is an
+//! A fault is the answer to one request. A rejection under load is a refusal, and a failure of the node is an
 //! error; both end as a fault only at the edge.
 
 use serde::{Deserialize, Serialize};

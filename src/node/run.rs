@@ -40,7 +40,7 @@ use crate::upstream::Upstreams;
 const CONTROL_THREADS: usize = 2;
 /// The most threads of each runtime for calls that block (files, names).
 const BLOCKING_THREADS: usize = 256;
-/// Clients that are told at the same time that the node is full; within `connections.reserve_files`.
+/// Clients that can be refused at the same time while the node is full; within `connections.reserve_files`.
 const REFUSED_MAX: usize = 256;
 /// Interval of the samples for rates.
 const SAMPLE_INTERVAL: Duration = Duration::from_secs(1);

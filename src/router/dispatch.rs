@@ -136,7 +136,7 @@ impl Routes {
     /// The requested page of the list `kind`, completed by `stamp` if the list is new.
     ///
     /// # Errors
-    /// -32602 for a cursor that is not one of ours.
+    /// -32602 for a cursor that the node did not issue.
     pub fn page(
         &self,
         era: Era,

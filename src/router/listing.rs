@@ -23,7 +23,7 @@ impl Pages {
     /// The page of `list` at `cursor`, completed by `stamp`, which is always the same.
     ///
     /// # Errors
-    /// -32602 for a cursor that is not one of ours.
+    /// -32602 for a cursor that the node did not issue.
     pub(super) fn page(
         &self,
         kind: ListKind,

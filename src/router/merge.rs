@@ -83,7 +83,7 @@ impl Merged {
     /// A page of the list `kind`, as `stamp` completes it when the list is new.
     ///
     /// # Errors
-    /// -32602 for a cursor that is not one of ours.
+    /// -32602 for a cursor that the node did not issue.
     pub(super) fn page(
         &self,
         kind: ListKind,

@@ -12,7 +12,7 @@ use super::task_ids::Says;
 use super::task_key::Purpose;
 use crate::mcp::{CallResult, Era, Method, RawJson, RawObject, RpcError, code, raw};
 
-/// Most pages that are read from providers for one page of ours. If all tasks of an upstream belong to
+/// Most pages that are read from providers for one client page. If all tasks of an upstream belong to
 /// others, it must neither hold one request for ever nor send the client through hundreds of empty pages.
 const ASKS_MAX: usize = 16;
 

@@ -18,7 +18,7 @@ use crate::mcp::{
 const OFFERS: &str = r#"{"tasks":{},"extensions":{"io.modelcontextprotocol/tasks":{}}}"#;
 const RELATED: &str = "io.modelcontextprotocol/related-task";
 
-/// Makes a task of the name that its tool is told, and tells anybody all of them, two on a page.
+/// Creates a task with the name that its tool receives, and lists all tasks to any client, two on a page.
 struct Worker {
     name: &'static str,
     tool: &'static str,

@@ -10,7 +10,7 @@ use super::log::{After, EventId, LoggedEvent};
 
 /// The events to be replayed are not there (any more).
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
-#[error("nothing is kept for that event id")]
+#[error("no events are stored for that event id")]
 pub struct StreamGone;
 
 /// Reads one stream until it ends or another reader replaces this one.

@@ -167,7 +167,7 @@ impl LineBuffer {
                 Some(charged) => charged.charge(count),
                 None => self.charged.insert(self.service.bodies.begin(self.address)).charge(arrived),
             }
-            // Lines that had to give way free their memory before more is taken.
+            // Evicted lines free their memory before more is taken.
             yield_now().await;
         }
         Ok(())

@@ -23,7 +23,7 @@ use crate::mcp::{Era, RpcError};
 use crate::refusal::Refusal;
 
 const METHODS: &str = "GET, POST, DELETE, OPTIONS";
-/// Headers of ours that pages may read.
+/// Response headers that web pages may read.
 const EXPOSED: &str = "Mcp-Session-Id, Mcp-Protocol-Version, Retry-After, WWW-Authenticate";
 
 /// Serves one HTTP request.

@@ -141,7 +141,7 @@ impl WebSocket {
     }
 }
 
-/// Time since the client was heard.
+/// Time since the last message from the client.
 struct Silence {
     heard: Instant,
     /// Pings since then.

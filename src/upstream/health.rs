@@ -18,7 +18,7 @@ pub(super) struct UpstreamCounters {
     pub calls: Arc<Series>,
     /// Times until they were answered.
     pub durations: Arc<Histogram>,
-    /// Requests that ended in an error of ours (down, timeout, ...), not those that the upstream answered
+    /// Requests that ended in an error of the node (down, timeout, ...), not those that the upstream answered
     /// with one.
     pub failures: Arc<Series>,
     /// Lines or events that were no JSON-RPC message, or longer than the limit.

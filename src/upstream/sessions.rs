@@ -316,7 +316,7 @@ async fn end_in_time(
     let mut end = std::pin::pin!(in_turn(&ends, client.end(why)));
     if stop.run_until_cancelled(end.as_mut()).await.is_none() {
         if connections.connector.starts_process() {
-            // All clients are gone: end all of them at the same time.
+            // All clients have disconnected: end their processes at the same time.
             ends.close();
         }
         end.await;

@@ -8,7 +8,7 @@ def held(cluster, row, wanted, small, nodes=None):
     words = ["--duration", 2, "--interval", 2, "--expect", "lost=0", "--expect", "faults=0"]
     report = cluster.load("hold", size, *words, nodes=nodes).report()
     assert report["open"] == size, report
-    row(wanted, size, why, f"{report['connects_per_s']:.0f} let in a second, p99 {report['p99_ms']:.1f} ms")
+    row(wanted, size, why, f"{report['connects_per_s']:.0f} admitted a second, p99 {report['p99_ms']:.1f} ms")
 
 
 @pytest.mark.parametrize("wanted", [100, 1_000, 10_000])

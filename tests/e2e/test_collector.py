@@ -89,7 +89,7 @@ def test_collector_prometheus_and_clients_count_the_same_calls(new_node, tmp_pat
 
 
 @pytest.mark.parametrize("fault", ["hangs", "refuses", "is away"])
-def test_a_collector_that_fails_and_comes_back_is_told_twice_and_costs_little(fault, new_node, tmp_path):
+def test_a_collector_that_fails_and_recovers_is_logged_twice_and_costs_little(fault, new_node, tmp_path):
     collector = Collector()
     environment = TRACED | {"OTEL_EXPORTER_OTLP_ENDPOINT": collector.url, "OTEL_EXPORTER_OTLP_TIMEOUT": "300"}
     node = started(new_node, tmp_path / "traced", environment)

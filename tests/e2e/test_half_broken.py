@@ -137,7 +137,7 @@ def test_a_dead_voter_beside_a_slow_disk_closes_only_its_own_clients(place):
         place.launch(dead)
 
 
-def test_a_leader_that_nobody_can_connect_to_hands_over(place):
+def test_a_leader_that_no_node_can_connect_to_hands_over(place):
     leader, others = place.voters()
     place.refuse(leader)
     try:

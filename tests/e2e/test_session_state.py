@@ -161,7 +161,7 @@ def test_a_client_that_only_listens_does_not_lose_its_server_to_another_one(star
     assert listener.next_update() == "memo://1"
 
 
-def test_a_client_that_only_listens_hears_of_changes_at_a_url_after_the_server_there_restarted(start, new_node, tmp_path):
+def test_a_client_that_only_listens_gets_changes_from_a_url_after_the_server_there_restarted(start, new_node, tmp_path):
     behind = start("shared", names=["a"])
     config = tmp_path / "front.toml"
     config.write_text(f'[[upstream]]\nname = "web"\nurl = "{behind.url}/mcp"\n')
@@ -182,7 +182,7 @@ def test_a_client_that_only_listens_hears_of_changes_at_a_url_after_the_server_t
 
 
 @pytest.mark.parametrize("instances", ["shared", "session"])
-def test_a_listener_is_told_of_each_change_whatever_happens_behind_the_node(start, tmp_path, instances):
+def test_a_listener_gets_each_change_whatever_happens_behind_the_node(start, tmp_path, instances):
     seed = int(os.environ.get("ERLMCP_LISTEN_SEED", "7"))
     chance, file = random.Random(seed), tmp_path / "memo"
     file.write_text("0")

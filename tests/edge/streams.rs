@@ -181,7 +181,9 @@ async fn a_resumed_stream_replays_only_itself_and_only_what_followed() {
     assert_eq!(wire.message().await.unwrap().json()["params"]["progress"], 1);
     assert_eq!(wire.message().await.unwrap().json()["id"], 2);
     assert_eq!(wire.event().await, None);
-    for (unknown, code, why) in [("99-0", -32_600, "nothing is kept"), ("x", -32_600, "Last-Event-ID is")] {
+    for (unknown, code, why) in
+        [("99-0", -32_600, "no events are stored"), ("x", -32_600, "Last-Event-ID is")]
+    {
         let mut headers = session_headers(&session).to_vec();
         headers.push(("last-event-id", unknown));
         let answer = server.wire().await.other("GET", &headers).await;

@@ -69,7 +69,7 @@ impl Socket {
 }
 
 #[tokio::test]
-async fn a_client_that_breaks_the_rules_is_told_which() {
+async fn a_client_that_breaks_a_rule_gets_an_error_that_names_it() {
     let server = Server::with(|config| config.http.body_bytes_max = 2_000).await;
     for (head, payload, code) in [
         (LAST | BINARY, b"{}".as_slice(), 1003),

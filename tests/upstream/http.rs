@@ -274,7 +274,7 @@ async fn all_modern_listeners_share_one_stream_to_the_upstream() {
 }
 
 #[tokio::test]
-async fn further_listeners_make_nobody_read_the_lists_again() {
+async fn further_listeners_do_not_cause_the_lists_to_be_read_again() {
     let server = serve("modern").await;
     let (upstreams, provider) = start_one(at(&server.url));
     let client = Client::modern();

@@ -350,7 +350,7 @@ async fn a_child_that_speaks_both_eras_on_one_connection_is_one_child() {
 }
 
 #[tokio::test]
-async fn an_announced_change_is_read_and_told_only_if_something_changed() {
+async fn an_announced_change_is_read_and_forwarded_only_if_something_changed() {
     let (upstreams, provider) = start_one(fake("up", &[]));
     let client = Client::legacy();
     for era in [Era::Legacy, Era::Modern] {

@@ -435,7 +435,7 @@ fn a_restarted_process_goes_on_with_what_the_one_before_kept() {
 }
 
 #[test]
-fn what_a_node_keeps_is_freed_only_if_the_operator_confirms_that_it_does_not_run() {
+fn a_kept_part_is_freed_only_if_the_operator_confirms_that_its_node_does_not_run() {
     let mut log = Log::all_keep(4, 1_000);
     let remove = |node, dead, now| Command::RemoveMember { node, incarnation: None, dead, now };
     log.expire(2);

@@ -41,7 +41,7 @@ fn backlog(wanted: u32, somaxconn: Option<u32>) -> Finding {
     );
     if cap < wanted {
         return finding.warn(
-            format!("the system cuts it to {cap}: connections may be reset when many arrive at once"),
+            format!("the system limits it to {cap}: connections may be reset when many arrive at once"),
             format!("sysctl -w net.core.somaxconn={wanted}"),
         );
     }

@@ -1,5 +1,5 @@
 //! Reader of an upstream's four lists, page by page to the end. The entries are sorted, so that every node
-//! has the same order: models process the list of tools anew from the first difference.
+//! has the same order: models process the list of tools again from the first difference.
 //!
 //! An upstream may send endless lists: pages and entries are limited, and a repeated cursor ends the list.
 

@@ -98,7 +98,7 @@ impl McpClient {
                      client; {remedy}"
                 )
             }
-            Attribution::Gone => "the client that it belongs to waits no more".to_owned(),
+            Attribution::Gone => "the client that it belongs to is no longer waiting".to_owned(),
             Attribution::Client(..) | Attribution::Nobody => {
                 "no request of a client is running that it could belong to".to_owned()
             }

@@ -46,7 +46,7 @@ pub(super) async fn connect(endpoint: &Endpoint, answer_max: Duration) -> Result
     Ok(Connection { transport: Box::new(transport), incoming: messages(events) })
 }
 
-/// The address that the server names, within its own origin: no request of ours goes elsewhere.
+/// The address that the server names, within its own origin: the node sends no request elsewhere.
 fn address(from: &Uri, named: &[u8]) -> Result<Uri, Failure> {
     let named = String::from_utf8_lossy(named);
     let other = || Failure::invalid(format!("it names {named:?} as the address for messages"));

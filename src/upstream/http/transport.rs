@@ -305,7 +305,7 @@ impl Transport for HttpTransport {
 
     fn try_send(&self, message: Bytes) -> bool {
         let session = self.session.clone();
-        // One for each request that is given up or answered by ourselves.
+        // One for each request that is cancelled, or answered by the node.
         run_beside(async move { drop(session.post(message).await) });
         true
     }
