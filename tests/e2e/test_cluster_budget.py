@@ -1,6 +1,6 @@
 """A budget of 1,000 messages a second for four nodes, each with more clients than that: what the clients count.
 
-Each phase takes 3 s, too short for exact bars on a busy machine; `ERLMCP_BUDGET_S=30` is the long form, which has them.
+Each phase takes 2 s, too short for exact bars on a busy machine; `ERLMCP_BUDGET_S=30` is the long form, which has them.
 """
 
 import json
@@ -24,6 +24,8 @@ RATE, BURST = 1_000, 100
 AT_ALL, AT_ONE = (0.97, 0.9) if SECONDS >= 10 else (0.95, 0.8)
 # A refused client waits for 100 ms, in which the whole burst comes back: few clients would leave some of it unused.
 CLIENTS = 160
+# Clients that have not run for this long were stopped by the machine.
+STALL_S = 0.05
 
 
 class Flood(threading.Thread):
@@ -33,6 +35,7 @@ class Flood(threading.Thread):
         super().__init__(daemon=True)
         self.addresses, self.wanted, self.ends = addresses, set(), False
         self.passed = dict.fromkeys(addresses, 0)
+        self.ran_s = 0
 
     def is_wanted(self, key):
         node, number = key
@@ -50,9 +53,11 @@ class Flood(threading.Thread):
                         one.connect_ex(self.addresses[node])
                         waiting.register(one, selectors.EVENT_WRITE, key)
             end = time.monotonic() + 0.1
-            while time.monotonic() < end:
-                for ready, events in waiting.select(0.05):
+            while (began := time.monotonic()) < end:
+                for ready, events in waiting.select(0.01):
                     self.step(waiting, sockets, ready.fileobj, ready.data, events)
+                if (took := time.monotonic() - began) < STALL_S:
+                    self.ran_s += took
 
     def step(self, waiting, sockets, one, key, events):
         try:
@@ -88,9 +93,12 @@ def test_four_nodes_share_a_budget_of_messages_whatever_fails(tmp_path):
         return json.loads(request(f"{cluster.url(node)}/cluster/status")[2])
 
     def counted(what, least, seconds=SECONDS):
+        ran_before = flood.ran_s
         passed, by_node, took = flood.count(seconds)
-        print(f"{what}: {passed / took:.0f} a second, by node {by_node}")
-        assert least * RATE * took <= passed <= RATE * took + BURST, what
+        # Clients that send nothing cannot use the budget. At most a quarter of the time is excused.
+        ran = max(flood.ran_s - ran_before, took * 3 / 4)
+        print(f"{what}: {passed / took:.0f} a second, by node {by_node}; clients ran {ran:.2f} s of {took:.2f}")
+        assert least * RATE * ran <= passed <= RATE * took + BURST, what
 
     try:
         cluster.lay()

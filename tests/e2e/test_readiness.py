@@ -7,6 +7,8 @@ import pytest
 from node import call_tool, request, wait_for
 
 LEASE_S = 3.0
+# A node logs the loss after at most 2.75 s: 1 s between requests to other nodes, 1.5 s for elections, 0.25 s between checks.
+LOGGED_S = 3.5
 
 
 @pytest.mark.alone
@@ -21,7 +23,7 @@ def test_without_a_majority_nodes_stay_ready_and_say_what_they_serve(new_cluster
     cluster.pause(*[node for node in voters if node != leader])
     for node in left:
         lost = lambda node=node: "no contact with a leader: too few of the 4 nodes" in cluster.log_text(node)
-        wait_for(f"the log of node {node} names the loss", lost, seconds=2.5)
+        wait_for(f"the log of node {node} names the loss", lost, seconds=LOGGED_S)
     end = time.monotonic() + 2 * LEASE_S
     while time.monotonic() < end:
         for node in left:
