@@ -4,7 +4,7 @@
 case " $* " in
     # Optimising the code of a test takes longer than running it.
     *" --test "*) set -- "$@" -C opt-level=0 ;;
-    # Optimising the node takes 90 s of processor time, and saves twice as much in a run of all tests.
+    # An optimised node needs less than half the processor time in the tests.
     *" --crate-name erlmcp "*) set -- "$@" -C opt-level=1 ;;
     # Without the second flag, rustc turns off assertions and overflow checks when it optimises.
     *" --crate-name erlmcp_raft "*) set -- "$@" -C opt-level=1 -C debug-assertions=on ;;

@@ -27,7 +27,7 @@ def test_all_nodes_together_stay_within_a_budget_also_after_a_restart(new_cluste
             return False
 
     def flood(seconds, nodes=None):
-        """Calls from the nodes in turn, as many as they answer. The calls that arrived, and the texts of refusals."""
+        """Calls the nodes in turn, at many times the budget. The calls that arrived, and the texts of refusals."""
         before, began, refusals = calls(), time.monotonic(), set()
         while time.monotonic() < began + seconds:
             for node in nodes or cluster.ids():
@@ -35,6 +35,7 @@ def test_all_nodes_together_stay_within_a_budget_also_after_a_restart(new_cluste
                     call_tool(cluster.url(node), "slow__echo", {"text": "x"})
                 except AssertionError as refused:
                     refusals.add(str(refused))
+                    time.sleep(0.003)
         return calls() - before, time.monotonic() - began, refusals
 
     cluster.script("start")
