@@ -108,7 +108,8 @@ HOSTILE = {
 
 @pytest.mark.parametrize("attack", HOSTILE)
 def test_hostile_connections_take_little_memory_and_are_gone_soon(new_node, attack):
-    node = new_node(extra_environment={"ERLMCP_LIMITS_REQUESTS_IN_FLIGHT": "100"})
+    # By default the allocator keeps freed memory for 10 s. That adds up to 40 MB, depending on how the threads take turns.
+    node = new_node(extra_environment={"ERLMCP_LIMITS_REQUESTS_IN_FLIGHT": "100", "_RJEM_MALLOC_CONF": "dirty_decay_ms:0"})
     node.init()
     node.start().wait_ready()
     transport, sends = HOSTILE[attack]
@@ -141,7 +142,7 @@ def test_hostile_connections_take_little_memory_and_are_gone_soon(new_node, atta
     counts = lambda: json.loads(request(f"{node.url}/cluster/connections")[2])["cluster"]["connections_open"]
     wait_for("no connection is left", lambda: sum(counts().values()) <= 1, 15)
     print(f"\n{attack}: 200 connections took {highest:.0f} MB")
-    assert highest < 100
+    assert highest < 80
 
 
 @pytest.mark.alone
