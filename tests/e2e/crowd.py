@@ -12,6 +12,7 @@ import math
 import random
 import select
 import socket
+import struct
 import threading
 import time
 
@@ -266,13 +267,35 @@ class Crowd(threading.Thread):
             self.again(client, retry_after_s + random.random())
 
 
+def established_here():
+    """(own port, peer's port) of each established TCP connection over IPv4 in this namespace, from sock_diag(7).
+
+    It takes a seventh of the time of /proc/net/tcp, which also lists all connections that were closed in the last minute.
+    """
+    sock_diag, by_family, dump_request, done, state_established = 4, 20, 0x301, 3, 1 << 1
+    asked = struct.pack("=IHH8x BB2xI48x", 72, by_family, dump_request, socket.AF_INET, socket.IPPROTO_TCP, state_established)
+    with socket.socket(socket.AF_NETLINK, socket.SOCK_RAW, sock_diag) as kernel:
+        kernel.send(asked)
+        while True:
+            messages, at = kernel.recv(65_536), 0
+            while at < len(messages):
+                length, kind = struct.unpack_from("=IH", messages, at)
+                if kind == done:
+                    return
+                assert kind == by_family, "the kernel does not list TCP sockets; is the module tcp_diag missing?"
+                yield struct.unpack_from("!HH", messages, at + 20)
+                at += length
+
+
 def established(ports, tables=None):
     """(client's and node's port, node) of each connection that the kernel shows established at a node's port.
 
     `ports` is port -> node; `tables` is node -> its namespace's table, where the nodes have namespaces of their own.
     """
+    if not tables:
+        return {((peer, own), ports[own]) for own, peer in established_here() if own in ports}
     found = set()
-    for at, table in (tables or {None: "/proc/net/tcp"}).items():
+    for node, table in tables.items():
         try:
             lines = open(table).readlines()[1:]
         except OSError:
@@ -282,7 +305,7 @@ def established(ports, tables=None):
             if fields[3] == "01":
                 own, peer = (int(field.rsplit(":", 1)[1], 16) for field in fields[1:3])
                 if own in ports:
-                    found.add(((peer, own), at or ports[own]))
+                    found.add(((peer, own), node))
     return found
 
 
