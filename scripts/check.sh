@@ -18,6 +18,6 @@ if command -v shellcheck >/dev/null; then
 fi
 # Lints are checked while the tests are built, and documentation while its examples are tested.
 export RUSTC_WORKSPACE_WRAPPER=$PWD/scripts/lint/rustc.sh RUSTDOC=$PWD/scripts/lint/rustdoc.sh
-# That wrapper also optimises the node, so the machine has time for a fourth file of end-to-end tests.
+# That wrapper also optimises the node, so four files of end-to-end tests can run at a time.
 export E2E_WORKERS=4
 step scripts/test.sh
