@@ -5,6 +5,7 @@ clients is fixed before the kernel is read, so all counted connections existed a
 just connected or left, but never too high.
 """
 
+import contextlib
 import errno
 import heapq
 import json
@@ -16,6 +17,7 @@ import struct
 import threading
 import time
 
+import netns
 from node import MODERN_META
 
 BODY = json.dumps(
@@ -267,14 +269,16 @@ class Crowd(threading.Thread):
             self.again(client, retry_after_s + random.random())
 
 
-def established_here():
-    """(own port, peer's port) of each established TCP connection over IPv4 in this namespace, from sock_diag(7).
+def established_in(namespace):
+    """(own port, peer's port) of each established TCP connection over IPv4 in a network namespace, from sock_diag(7).
 
     It takes a seventh of the time of /proc/net/tcp, which also lists all connections that were closed in the last minute.
     """
     sock_diag, by_family, dump_request, done, state_established = 4, 20, 0x301, 3, 1 << 1
     asked = struct.pack("=IHH8x BB2xI48x", 72, by_family, dump_request, socket.AF_INET, socket.IPPROTO_TCP, state_established)
-    with socket.socket(socket.AF_NETLINK, socket.SOCK_RAW, sock_diag) as kernel:
+    with netns.entered(namespace) if namespace else contextlib.nullcontext():
+        kernel = socket.socket(socket.AF_NETLINK, socket.SOCK_RAW, sock_diag)
+    with kernel:
         kernel.send(asked)
         while True:
             messages, at = kernel.recv(65_536), 0
@@ -287,41 +291,32 @@ def established_here():
                 at += length
 
 
-def established(ports, tables=None):
+def established(ports, namespace=None):
     """(client's and node's port, node) of each connection that the kernel shows established at a node's port.
 
-    `ports` is port -> node; `tables` is node -> its namespace's table, where the nodes have namespaces of their own.
+    `ports` is port -> node. Without a `namespace` the nodes run in that of the test.
     """
-    if not tables:
-        return {((peer, own), ports[own]) for own, peer in established_here() if own in ports}
-    found = set()
-    for node, table in tables.items():
-        try:
-            lines = open(table).readlines()[1:]
-        except OSError:
-            continue
-        for line in lines:
-            fields = line.split(None, 4)
-            if fields[3] == "01":
-                own, peer = (int(field.rsplit(":", 1)[1], 16) for field in fields[1:3])
-                if own in ports:
-                    found.add(((peer, own), node))
-    return found
+    return {((peer, own), ports[own]) for own, peer in established_in(namespace) if own in ports}
 
 
 class Watch(threading.Thread):
-    """Counts the admitted each 100 ms, and keeps the highest count since it was last asked."""
+    """Counts the admitted clients every 100 ms. `namespace_of(node)` is for nodes with network namespaces of their own."""
 
-    def __init__(self, crowd, ports, tables=None):
+    def __init__(self, crowd, ports=None, namespace_of=None):
         super().__init__(daemon=True)
-        self.crowd, self.ports, self.tables = crowd, ports, tables
+        self.crowd, self.ports, self.namespace_of = crowd, ports, namespace_of
         self.counts, self.excluded = [], set()
         self.is_over = False
+
+    def connections(self):
+        if not self.namespace_of:
+            return established(self.ports)
+        return set().union(*(established({port: node}, self.namespace_of(node)) for node, (_, port) in self.crowd.addresses.items()))
 
     def count(self):
         """How many are admitted now, by node."""
         had_results = self.crowd.admitted()
-        pairs = had_results & established(self.ports, self.tables)
+        pairs = had_results & self.connections()
         by_node = dict.fromkeys(self.crowd.addresses, 0)
         for _, node in pairs:
             by_node[node] += 1
@@ -329,7 +324,7 @@ class Watch(threading.Thread):
 
     def older(self, node, before):
         """How many are admitted at the node since before then."""
-        pairs = self.crowd.admitted(before) & established(self.ports, self.tables)
+        pairs = self.crowd.admitted(before) & self.connections()
         return sum(1 for _, of in pairs if of == node)
 
     def now(self):

@@ -3,6 +3,8 @@
 Each node has one link for clients and one to a hub for the other nodes. Needs root and iproute2.
 """
 
+import contextlib
+import ctypes
 import os
 import shutil
 import subprocess
@@ -11,6 +13,8 @@ from node import BINARY, NO_BALANCER, request, wait_for
 
 # Nothing outside this machine sees them. Test processes that run side by side reach their nodes at addresses of their own.
 CLIENTS, PEERS = f"10.{80 + int(os.environ.get('PYTEST_XDIST_WORKER', 'gw0')[2:])}", "10.78.0"
+
+LIBC = ctypes.CDLL(None, use_errno=True)
 
 
 def can_run():
@@ -21,6 +25,21 @@ def ip(*words, namespace=None):
     inside = ["-n", namespace] if namespace else []
     done = subprocess.run(["ip", *inside, *words], capture_output=True, text=True)
     assert done.returncode == 0, f"ip {' '.join(words)}: {done.stderr}"
+
+
+@contextlib.contextmanager
+def entered(namespace):
+    """Moves this thread into a network namespace and back. A socket that it opens there stays there."""
+
+    def enter(file):
+        assert LIBC.setns(file.fileno(), 0) == 0, f"setns {file.name}: {os.strerror(ctypes.get_errno())}"
+
+    with open("/proc/thread-self/ns/net") as own, open(f"/run/netns/{namespace}") as other:
+        enter(other)
+        try:
+            yield
+        finally:
+            enter(own)
 
 
 class Apart:
@@ -51,7 +70,7 @@ class Apart:
         ip("link", "set", "bridge", "up", namespace=self.hub)
         for node in self.ids():
             own = self.namespace(node)
-            # With a small table of sockets of its own (Linux 6.1), reading /proc/net/tcp takes much less time.
+            # With a small table of sockets of its own (Linux 6.1), listing its connections takes much less time.
             add = f"echo 4096 >/proc/sys/net/ipv4/tcp_child_ehash_entries; ip netns add {own}"
             subprocess.run(["unshare", "--net", "sh", "-c", add], check=True)
             ip("link", "set", "lo", "up", namespace=own)
@@ -137,10 +156,6 @@ class Apart:
         ip("rule", "add", "pref", "0", "lookup", "local", namespace=own)
         ip("rule", "del", "pref", "5", namespace=own)
         ip("rule", "del", "pref", "10", namespace=own)
-
-    def tables(self):
-        """The kernel's table of connections in the namespace of each node."""
-        return {node: f"/proc/{process.pid}/net/tcp" for node, process in self.processes.items()}
 
     def log_text(self, node):
         return (self.directory / f"node{node}.log").read_text(errors="replace")

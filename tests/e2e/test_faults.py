@@ -251,7 +251,7 @@ def test_random_faults_break_no_promise(apart):
         before = used(cluster)
         crowd.start()
         crowd.want_all(CLIENTS // 4)
-        watch, callers, operator = Watch(crowd, {8080: 0}, cluster.tables()), [Caller(cluster, n) for n in range(3)], Operator(cluster)
+        watch, callers, operator = Watch(crowd, namespace_of=cluster.namespace), [Caller(cluster, n) for n in range(3)], Operator(cluster)
         threads = [watch, *callers, operator]
         for thread in threads:
             thread.start()
@@ -259,11 +259,10 @@ def test_random_faults_break_no_promise(apart):
         while time.monotonic() < end or not set(KINDS) <= set(faults.seen):
             time.sleep(chance.uniform(0.3, 2))
             faults.step()
-            watch.tables = cluster.tables()
             assert watch.highest() <= LIMIT, f"{watch.highest()} connections, the limit is {LIMIT}"
         for node in sorted(faults.broken):
             faults.heal(node)
-        watch.tables, healed = cluster.tables(), time.monotonic()
+        healed = time.monotonic()
         serves = lambda: len({status_of(cluster, node)["leader"] for node in cluster.ids()}) == 1 and watch.now() >= LIMIT * 0.975
         wait_for("the whole limit is used again", serves, HEALED_S, every=0.2)
         print(f"the whole limit is used {time.monotonic() - healed:.1f} s after the last fault")

@@ -75,7 +75,7 @@ def place(tmp_path_factory):
 @pytest.fixture(autouse=True)
 def healthy(place):
     """Before each case the cluster is as it should be."""
-    watch = Watch(place.crowd, {8080: 0}, place.tables())
+    watch = Watch(place.crowd, namespace_of=place.namespace)
     is_well = lambda: all(place.ready(node) and status_of(place, node)["cluster"]["health"] == "ok" for node in place.ids())
     wait_for("all nodes are well, with their clients", lambda: watch.now() == CLIENTS * place.nodes and is_well(), 30, every=0.2)
 

@@ -208,7 +208,7 @@ def test_a_node_that_is_cut_off_serves_what_it_keeps_and_the_others_the_rest(tmp
     try:
         cluster.lay()
         cluster.start()
-        watch = Watch(crowd, {8080: 0}, cluster.tables())
+        watch = Watch(crowd, namespace_of=cluster.namespace)
         crowd.start()
         watch.start()
         print()
