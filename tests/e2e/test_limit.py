@@ -118,8 +118,9 @@ def test_the_limit_is_kept_and_used_whatever_happens_to_nodes(limited):
 
     paused_at = time.monotonic()
     cluster.pause(3)
-    time.sleep(LEASE_MS / 1000)
-    # Its sockets linger, and are served no more.
+    # Its lease began with its last renewal, up to a quarter of a lease ago. Afterwards its sockets linger, and are served no more.
+    (share,) = [share for share in quota(cluster)["nodes"] if share["node"] == 3]
+    time.sleep((LEASE_MS - share["renewed_ago_ms"]) / 1000)
     watch.excluded.add(3)
     crowd.silence(3, before=paused_at)
     wait_full(watch, "one node stopped for longer than its lease", GRACE_S - LEASE_MS / 1000 + ELECTION_S + CLIENTS_S)
