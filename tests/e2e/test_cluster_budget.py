@@ -35,7 +35,7 @@ class Flood(threading.Thread):
         super().__init__(daemon=True)
         self.addresses, self.wanted, self.ends = addresses, set(), False
         self.passed = dict.fromkeys(addresses, 0)
-        self.ran_s = 0
+        self.stalled_s = 0
 
     def is_wanted(self, key):
         node, number = key
@@ -56,8 +56,8 @@ class Flood(threading.Thread):
             while (began := time.monotonic()) < end:
                 for ready, events in waiting.select(0.01):
                     self.step(waiting, sockets, ready.fileobj, ready.data, events)
-                if (took := time.monotonic() - began) < STALL_S:
-                    self.ran_s += took
+                if (took := time.monotonic() - began) >= STALL_S:
+                    self.stalled_s += took
 
     def step(self, waiting, sockets, one, key, events):
         try:
@@ -76,11 +76,11 @@ class Flood(threading.Thread):
             del sockets[key]
 
     def count(self, seconds):
-        """Results in this time, in all, by node, and how long it really was."""
-        before, began = dict(self.passed), time.monotonic()
+        """Waits so long. Returns the results by node, the seconds that really passed, and those in which the clients were stopped."""
+        before, stalled_before, began = dict(self.passed), self.stalled_s, time.monotonic()
         time.sleep(seconds)
         by_node = {node: passed - before[node] for node, passed in self.passed.items()}
-        return sum(by_node.values()), by_node, time.monotonic() - began
+        return by_node, time.monotonic() - began, self.stalled_s - stalled_before
 
 
 @pytest.mark.skipif(not netns.can_run(), reason="network namespaces need root and iproute2")
@@ -93,10 +93,10 @@ def test_four_nodes_share_a_budget_of_messages_whatever_fails(tmp_path):
         return json.loads(request(f"{cluster.url(node)}/cluster/status")[2])
 
     def counted(what, least, seconds=SECONDS):
-        ran_before = flood.ran_s
-        passed, by_node, took = flood.count(seconds)
+        by_node, took, stalled = flood.count(seconds)
+        passed = sum(by_node.values())
         # Clients that send nothing cannot use the budget. At most a quarter of the time is excused.
-        ran = max(flood.ran_s - ran_before, took * 3 / 4)
+        ran = took - min(stalled, took / 4)
         print(f"{what}: {passed / took:.0f} a second, by node {by_node}; clients ran {ran:.2f} s of {took:.2f}")
         assert least * RATE * ran <= passed <= RATE * took + BURST, what
 
