@@ -3,6 +3,7 @@
 `ERLMCP_LISTEN_S=600` lets a client listen for longer while its server is killed and others compete for places.
 """
 
+import contextlib
 import json
 import os
 import queue
@@ -39,9 +40,11 @@ class Session:
 
     def listen(self):
         stream = urllib.request.urlopen(urllib.request.Request(self.url, headers=self.headers | {"Accept": "text/event-stream"}), timeout=60)
-        for line in stream:
-            if line.startswith(b"data: {"):
-                self.take(json.loads(line[6:]))
+        # The node is killed when the test ends.
+        with contextlib.suppress(ConnectionResetError):
+            for line in stream:
+                if line.startswith(b"data: {"):
+                    self.take(json.loads(line[6:]))
 
     def take(self, message):
         if message.get("method") == "roots/list":
