@@ -98,9 +98,9 @@ impl McpClient {
                      client; {remedy}"
                 )
             }
-            Attribution::Gone => "the client that it belongs to is no longer waiting".to_owned(),
+            Attribution::Gone => "the client no longer waits for the call that asks this".to_owned(),
             Attribution::Client(..) | Attribution::Nobody => {
-                "no request of a client is running that it could belong to".to_owned()
+                "no call is running, so there is no client to ask".to_owned()
             }
         }
     }
