@@ -51,7 +51,7 @@ pub(super) trait Transport: Send + Sync + 'static {
     /// Sends a message that has no answer; waits while the upstream does not read, in bounded time.
     fn send(&self, message: Bytes) -> BoxFuture<'_, Result<(), Failure>>;
 
-    /// Sends without waiting; false if there is no room.
+    /// Sends a cancellation or an answer of the node in the background; false if too many wait already.
     fn try_send(&self, message: Bytes) -> bool;
 
     /// Sends a client's notification without waiting. Of many that wait the oldest may go; false if one did.

@@ -199,6 +199,28 @@ async fn the_permit_of_an_unanswered_call_is_freed_after_a_while() {
 }
 
 #[tokio::test]
+async fn a_child_learns_of_every_call_when_many_are_cancelled_at_once() {
+    let (upstreams, provider) = start_one(fake("up", &[]));
+    let (client, stop) = (Client::legacy(), CancellationToken::new());
+    let lines_with = async |part| {
+        client.call(&provider, "lines", "{}").await.result()["lines"].to_string().matches(part).count()
+    };
+    let calls =
+        (0..200).map(|_| client.send_until(&provider, "tools/call", r#"{"name":"hang"}"#, stop.clone()));
+    let cancelling = async {
+        while lines_with("hang").await < 200 {}
+        stop.cancel();
+    };
+    let cancelled = async {
+        tokio::join!(futures_util::future::join_all(calls), cancelling);
+        assert_eq!(upstreams.health()[0].counts.dropped, 0);
+        while lines_with("notifications/cancelled").await < 200 {}
+    };
+    tokio::time::timeout(SOON, cancelled).await.expect("the child did not get all cancellations");
+    upstreams.stop().await;
+}
+
+#[tokio::test]
 async fn cancelled_calls_that_are_never_answered_cost_other_clients_nothing() {
     let server = serve("legacy anonymous").await;
     for (mut options, ask) in [(fake("up", &[]), "ask"), (quick(at_url("web", &server.url)), "ask_on_get")] {

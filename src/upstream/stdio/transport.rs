@@ -10,14 +10,15 @@ use futures_util::stream::{StreamExt, once, pending, unfold};
 use parking_lot::Mutex;
 use tokio::io::AsyncWriteExt;
 use tokio::process::{ChildStdin, ChildStdout};
-use tokio::sync::mpsc;
 use tokio::sync::mpsc::error::TrySendError;
+use tokio::sync::{Semaphore, mpsc};
 use tokio::task::JoinHandle;
 use tokio_util::sync::CancellationToken;
 
 use crate::mcp::{Era, Request, one_line};
 use crate::upstream::failure::Failure;
 use crate::upstream::lines::{Line, LineReader};
+use crate::upstream::run_beside;
 use crate::upstream::transport::{Connection, Connector, Incoming, IncomingStream, Transport};
 use crate::upstream::upstream_state::UpstreamState;
 
@@ -54,6 +55,7 @@ impl Connector for StdioConnector {
             let transport = StdioTransport {
                 pid,
                 outbox,
+                overflow: Arc::new(Semaphore::new(options.gateway.queue_requests_max as usize + OUTBOX_MAX)),
                 closed,
                 process: Mutex::new(Some(started.process)),
                 stderr: (last_lines, Mutex::new(Some(tokio::spawn(log)))),
@@ -77,6 +79,9 @@ impl Connector for StdioConnector {
 struct StdioTransport {
     pid: u32,
     outbox: mpsc::Sender<Bytes>,
+    /// Places for the node's cancellations and answers while the outbox is full: one for each request that
+    /// may run, and some more. The limit is for a child that asks and does not read.
+    overflow: Arc<Semaphore>,
     /// Cancelled: stdin is closed.
     closed: CancellationToken,
     process: Mutex<Option<Process>>,
@@ -106,6 +111,17 @@ impl Transport for StdioTransport {
     }
 
     fn try_send(&self, message: Bytes) -> bool {
+        let message = match self.outbox.try_send(message) {
+            Err(TrySendError::Full(message)) => message,
+            sent => return sent.is_ok(),
+        };
+        let Ok(place) = self.overflow.clone().try_acquire_owned() else { return false };
+        let sending = put(self.outbox.clone(), self.closed.clone(), message);
+        run_beside(async move { drop((sending.await, place)) });
+        true
+    }
+
+    fn notify(&self, message: Bytes) -> bool {
         self.outbox.try_send(message).is_ok()
     }
 
@@ -197,12 +213,31 @@ mod tests {
     use super::*;
     use crate::mcp::{Message, parse};
 
-    #[tokio::test]
-    async fn a_request_that_was_dropped_before_it_was_polled_never_left() {
-        let (outbox, mut queue) = mpsc::channel(2);
+    /// A transport without a child, with room for two messages in its outbox and two more beside it.
+    fn small_transport() -> (StdioTransport, mpsc::Receiver<Bytes>) {
+        let ((outbox, queue), overflow) = (mpsc::channel(2), Arc::new(Semaphore::new(2)));
         let (pid, closed, process) = (0, CancellationToken::new(), Mutex::new(None));
         let (stderr, step) = ((Arc::default(), Mutex::new(None)), Duration::ZERO);
-        let transport = StdioTransport { pid, outbox, closed, process, stderr, step };
+        (StdioTransport { pid, outbox, overflow, closed, process, stderr, step }, queue)
+    }
+
+    #[tokio::test]
+    async fn a_limited_number_of_own_messages_wait_for_a_full_outbox() {
+        let (transport, mut queue) = small_transport();
+        for _ in 0..2 {
+            let is_taken = ["1", "2", "3", "4", "5"].map(|text| transport.try_send(text.into()));
+            assert_eq!(is_taken, [true, true, true, true, false]);
+            for text in ["1", "2", "3", "4"] {
+                assert_eq!(queue.recv().await.unwrap(), text);
+            }
+        }
+        let is_taken = ["1", "2", "3"].map(|text| transport.notify(text.into()));
+        assert_eq!(is_taken, [true, true, false], "notifications of clients do not wait");
+    }
+
+    #[tokio::test]
+    async fn a_request_that_was_dropped_before_it_was_polled_never_left() {
+        let (transport, mut queue) = small_transport();
         let message = Bytes::from_static(br#"{"jsonrpc":"2.0","id":1,"method":"ping"}"#);
         let Ok(Message::Request(request)) = parse(message.clone()) else { panic!("no request") };
         drop(transport.request(message.clone(), &request, Era::Legacy));
