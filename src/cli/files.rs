@@ -1,9 +1,11 @@
 //! Open files: the limit of this process, raised at the start as far as the system allows.
 //!
-//! Each client uses one file descriptor, so this limit rather than memory bounds most nodes. This file only
-//! reports the numbers.
+//! Each client uses one file descriptor, so this limit rather than memory bounds most nodes.
 
 use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
+
+/// Files for which the kernel's table is sized at the start. Each takes 8 bytes of its memory.
+const TABLE_FILES_MAX: u64 = 65_536;
 
 /// The limit on open files.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -47,7 +49,18 @@ impl OpenFiles {
             let maximum = getrlimit(Resource::Nofile).maximum;
             setrlimit(Resource::Nofile, Rlimit { current: Some(aim), maximum })?;
         }
-        Ok(Self::read())
+        let raised = Self::read();
+        grow_table(raised.soft.min(TABLE_FILES_MAX));
+        Ok(raised)
+    }
+}
+
+/// Sizes the kernel's table of open files for `files`. Linux doubles it on demand (`expand_fdtable`), and
+/// each time all threads that open a file wait about 10 ms.
+fn grow_table(files: u64) {
+    if let Ok(last) = i32::try_from(files.saturating_sub(1)) {
+        // If this fails, the table still grows on demand.
+        drop(rustix::io::fcntl_dupfd_cloexec(std::io::stderr(), last));
     }
 }
 
@@ -76,5 +89,13 @@ mod tests {
         let before = OpenFiles::read();
         let after = OpenFiles::raise(before.soft).unwrap();
         assert_eq!(after.soft, before.soft);
+    }
+
+    #[test]
+    fn the_table_of_files_need_not_grow_while_clients_arrive() {
+        let limit = OpenFiles::raise(1).unwrap().soft;
+        let status = std::fs::read_to_string("/proc/self/status").unwrap();
+        let size = status.lines().find_map(|line| line.strip_prefix("FDSize:")).unwrap();
+        assert!(size.trim().parse::<u64>().unwrap() >= limit.min(TABLE_FILES_MAX), "{size} of {limit}");
     }
 }
