@@ -32,7 +32,8 @@ def entered(namespace):
     """Moves this thread into a network namespace and back. A socket that it opens there stays there."""
 
     def enter(file):
-        assert LIBC.setns(file.fileno(), 0) == 0, f"setns {file.name}: {os.strerror(ctypes.get_errno())}"
+        if LIBC.setns(file.fileno(), 0) != 0:
+            raise OSError(f"setns {file.name}: {os.strerror(ctypes.get_errno())}")
 
     with open("/proc/thread-self/ns/net") as own, open(f"/run/netns/{namespace}") as other:
         enter(other)

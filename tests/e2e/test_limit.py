@@ -120,6 +120,7 @@ def test_the_limit_is_kept_and_used_whatever_happens_to_nodes(limited):
     cluster.pause(3)
     # Its lease began with its last renewal, up to a quarter of a lease ago. Afterwards its sockets linger, and are served no more.
     (share,) = [share for share in quota(cluster)["nodes"] if share["node"] == 3]
+    assert share["renewed_ago_ms"] < LEASE_MS, f"the lease of node 3 had ended before it was stopped: {share}"
     time.sleep((LEASE_MS - share["renewed_ago_ms"]) / 1000)
     watch.excluded.add(3)
     crowd.silence(3, before=paused_at)
