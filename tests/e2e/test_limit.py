@@ -189,7 +189,9 @@ def keeps_its_part(cluster, crowd, watch, node):
     time.sleep(GRACE_S + 1)
     kept = watch.count()[node]
     print(f"node {node} cut off: {held} clients, {kept} after its lease, by node {watch.count()}")
-    assert kept >= LIMIT // 4 * 975 // 1000, "it closed clients that it may keep"
+    # Clients arrive at random, so it may have lent some of its part to a node whose clients came first.
+    assert held >= LIMIT // 8, "it had too few clients to show anything"
+    assert kept >= min(held, LIMIT // 4 * 975 // 1000), "it closed clients that it may keep"
     never_above(watch)
     crowd.want(**{f"n{node}": 0})
     healed = time.monotonic()
