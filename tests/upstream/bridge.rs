@@ -11,7 +11,7 @@ use tokio_util::sync::CancellationToken;
 
 use crate::fake_http::{Server, serve};
 use crate::support::{
-    Client, SOON, at_url, catalog_where, eventually, fake, names, next_updated, quick, start_one,
+    Client, SOON, at_url, catalog_where, eventually, fake, lines_with, names, next_updated, quick, start_one,
 };
 
 const ERAS: [Era; 2] = [Era::Legacy, Era::Modern];
@@ -273,21 +273,6 @@ async fn clients_hear_of_changed_resources_and_lists_across_the_eras() {
         }
         upstreams.stop().await;
     }
-}
-
-/// Waits until the upstream has read so many lines with `part`.
-async fn lines_with(provider: &Arc<dyn Provider>, client: &Client, part: &str, count: usize) {
-    let found = async {
-        loop {
-            let lines = client.call(provider, "lines", "{}").await.result()["lines"].clone();
-            let lines = lines.as_array().unwrap().clone();
-            if lines.iter().filter(|line| line.as_str().unwrap().contains(part)).count() >= count {
-                return;
-            }
-            tokio::time::sleep(Duration::from_millis(20)).await;
-        }
-    };
-    assert!(tokio::time::timeout(SOON, found).await.is_ok(), "never read: {part}");
 }
 
 #[tokio::test]

@@ -59,6 +59,21 @@ pub fn start_one(options: UpstreamOptions) -> (Upstreams, Arc<dyn Provider>) {
     (upstreams, providers.remove(0))
 }
 
+/// Waits until the upstream has read so many lines with `part`.
+pub async fn lines_with(provider: &Arc<dyn Provider>, client: &Client, part: &str, count: usize) {
+    let found = async {
+        loop {
+            let lines = client.call(provider, "lines", "{}").await.result()["lines"].clone();
+            let lines = lines.as_array().unwrap().clone();
+            if lines.iter().filter(|line| line.as_str().unwrap().contains(part)).count() >= count {
+                return;
+            }
+            tokio::time::sleep(Duration::from_millis(20)).await;
+        }
+    };
+    assert!(tokio::time::timeout(SOON, found).await.is_ok(), "never read: {part}");
+}
+
 /// Waits until the catalog of `era` fulfils `claim`.
 pub async fn catalog_where(
     provider: &Arc<dyn Provider>,

@@ -8,7 +8,7 @@ use serde_json::json;
 use tokio_util::sync::CancellationToken;
 
 use crate::fake_http::serve;
-use crate::support::{Client, SOON, at_url, eventually, fake, quick, signal, start_one};
+use crate::support::{Client, SOON, at_url, eventually, fake, lines_with, quick, signal, start_one};
 
 /// A client that says `name` to whatever it is asked.
 fn answering(name: &'static str) -> Client {
@@ -203,13 +203,10 @@ async fn the_permit_of_an_unanswered_call_is_freed_after_a_while() {
 async fn a_busy_child_learns_of_every_call_when_many_are_cancelled_at_once() {
     let (upstreams, provider) = start_one(fake("up", &[]));
     let (client, stop) = (Client::legacy(), CancellationToken::new());
-    let lines_with = async |part| {
-        client.call(&provider, "lines", "{}").await.result()["lines"].to_string().matches(part).count()
-    };
     let calls =
         (0..200).map(|_| client.send_until(&provider, "tools/call", r#"{"name":"hang"}"#, stop.clone()));
     let cancelling = async {
-        while lines_with("hang").await < 200 {}
+        lines_with(&provider, &client, "hang", 200).await;
         signal(upstreams.health()[0].pids[0].into(), Signal::STOP);
         // This fills the pipe, so nothing more is written until the child reads again.
         let long = json!({"name": "hang", "arguments": {"text": "x".repeat(200_000)}}).to_string();
@@ -218,13 +215,10 @@ async fn a_busy_child_learns_of_every_call_when_many_are_cancelled_at_once() {
             stop.cancel();
         });
     };
-    let cancelled = async {
-        tokio::join!(futures_util::future::join_all(calls), cancelling);
-        signal(upstreams.health()[0].pids[0].into(), Signal::CONT);
-        assert_eq!(upstreams.health()[0].counts.dropped, 0);
-        while lines_with("notifications/cancelled").await < 201 {}
-    };
-    tokio::time::timeout(SOON, cancelled).await.expect("the child did not get all cancellations");
+    tokio::join!(futures_util::future::join_all(calls), cancelling);
+    signal(upstreams.health()[0].pids[0].into(), Signal::CONT);
+    assert_eq!(upstreams.health()[0].counts.dropped, 0);
+    lines_with(&provider, &client, "notifications/cancelled", 201).await;
     upstreams.stop().await;
 }
 
