@@ -59,7 +59,6 @@ fn shipped_files_set_every_key_to_its_default() {
         assert!(matches!(origin, Origin::File(_)), "{} is in no shipped file", key.path);
         assert_eq!(value, default.value(key.path).unwrap().0, "{}", key.path);
     }
-    assert_eq!(shipped.notice(), None, "a shipped file holds keys that act");
     for list in config::LISTS {
         assert!(shipped.list(list).0.is_empty(), "{list} is commented out as shipped");
     }
@@ -69,7 +68,6 @@ fn shipped_files_set_every_key_to_its_default() {
 fn bench_toml_is_valid_and_changes_each_key_it_names() {
     let bench = read(&["bench.toml"]);
     Config::check(1, bench.clone()).unwrap();
-    assert_eq!(bench.notice(), None);
     let default = read(&[]);
     let mut named = 0;
     for key in config::keys().filter(|key| !config::is_listed(key)) {
@@ -156,7 +154,7 @@ fn every_key_has_a_reader() {
         }
     };
     let ignored: Vec<_> = config::keys().filter(|key| !is_read(key)).map(|key| key.path).collect();
-    assert!(ignored.is_empty(), "nothing reads these; read them, or move them to PLANNED: {ignored:#?}");
+    assert!(ignored.is_empty(), "nothing reads these; read them, or remove them: {ignored:#?}");
 }
 
 #[test]

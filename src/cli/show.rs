@@ -19,15 +19,11 @@ pub(super) fn check(args: &ShowArgs, from: &ConfigArgs) -> Result<String, CliErr
     let warnings = upstreams::warnings(&config.sections.upstream);
     let files: Vec<String> = sources.files.iter().map(|file| file.display().to_string()).collect();
     if args.json {
-        let idle: Vec<&str> = config.settings.without_effect().map(|(key, _, _)| key.path).collect();
-        return Ok(format!(
-            "{:#}\n",
-            json!({"ok": true, "files": files, "no_effect": idle, "warnings": warnings})
-        ));
+        return Ok(format!("{:#}\n", json!({"ok": true, "files": files, "warnings": warnings})));
     }
     let files = if files.is_empty() { "defaults, no file".to_string() } else { files.join(", ") };
     let warnings: String = warnings.iter().map(|warning| format!("note: {warning}\n")).collect();
-    Ok(format!("the configuration of node {} is valid ({files})\n{}{warnings}", args.id, notice(&config)))
+    Ok(format!("the configuration of node {} is valid ({files})\n{warnings}", args.id))
 }
 
 pub(super) fn show(args: &ShowArgs, from: &ConfigArgs) -> Result<String, CliError> {
@@ -36,22 +32,14 @@ pub(super) fn show(args: &ShowArgs, from: &ConfigArgs) -> Result<String, CliErro
     }
     let config = settings::load(args.id, from)?;
     let wanted = |path: &str| args.prefix.as_ref().is_none_or(|prefix| path.starts_with(prefix.as_str()));
-    let mut shown: Vec<Row> = rows(&config).into_iter().filter(|row| wanted(&row.path)).collect();
-    if args.json {
-        shown.extend(idle_rows(&config).filter(|row| wanted(&row.path)));
-    }
+    let shown: Vec<Row> = rows(&config).into_iter().filter(|row| wanted(&row.path)).collect();
     if let (Some(prefix), true) = (&args.prefix, shown.is_empty()) {
         return Err(CliError::Found(format!(
             "no key begins with \"{prefix}\"; see: erlmcp-node config show"
         )));
     }
-    let as_text = || as_table(&shown, Paint::for_stdout()) + &notice(&config) + &otel_notice(&shown);
+    let as_text = || as_table(&shown, Paint::for_stdout()) + &otel_notice(&shown);
     Ok(if args.json { as_json(&shown) } else { as_text() })
-}
-
-/// The line about keys that have no effect, or "".
-fn notice(config: &Config) -> String {
-    config.settings.notice().map(|notice| notice + "\n").unwrap_or_default()
 }
 
 /// The line about OpenTelemetry variables that are no keys, or "". Their values can be secrets.
@@ -73,7 +61,6 @@ struct Row {
     value: toml::Value,
     origin: Origin,
     key: &'static Key,
-    has_effect: bool,
 }
 
 fn rows(config: &Config) -> Vec<Row> {
@@ -83,7 +70,7 @@ fn rows(config: &Config) -> Vec<Row> {
         if !config::is_listed(key) {
             if let Some((value, origin)) = config.settings.value(key.path) {
                 let (path, value, origin) = (key.path.to_string(), value.clone(), origin.clone());
-                rows.push(Row { path, value, origin, key, has_effect: true });
+                rows.push(Row { path, value, origin, key });
             }
         } else if let Some(list) = LISTS.iter().find(|list| **list == key.section() && !done.contains(*list))
         {
@@ -102,19 +89,11 @@ fn list_rows(config: &Config, list: &str) -> Vec<Row> {
             if let Some(value) = element.get(key.name()) {
                 let path = format!("{list}[{index}].{}", key.name());
                 let (value, origin) = (hide(key, value), origin.clone());
-                rows.push(Row { path, value, origin, key, has_effect: true });
+                rows.push(Row { path, value, origin, key });
             }
         }
     }
     rows
-}
-
-/// Keys that were set but have no effect in this release.
-fn idle_rows(config: &Config) -> impl Iterator<Item = Row> {
-    config.settings.without_effect().map(|(key, value, origin)| {
-        let (path, value, origin) = (key.path.to_string(), value.clone(), origin.clone());
-        Row { path, value, origin, key, has_effect: false }
-    })
 }
 
 /// Environment and headers often carry credentials, and so does the query of a URL: names are shown, values
@@ -157,7 +136,6 @@ fn as_json(rows: &[Row]) -> String {
                 "from": row.origin.to_string(),
                 "variable": (!config::is_listed(row.key)).then(|| row.key.variable()),
                 "about": config::explanation(row.key),
-                "planned": !row.has_effect,
             })
         })
         .collect();
@@ -181,20 +159,6 @@ mod tests {
         assert_eq!(shown.len(), keys().filter(|key| !config::is_listed(key)).count());
         let changed = shown.iter().find(|row| row.path == "raft.heartbeat_ms").unwrap();
         assert!(matches!(changed.origin, Origin::File(_)));
-    }
-
-    #[test]
-    fn keys_without_effect_are_shown_only_if_set_and_on_one_line() {
-        assert_eq!(notice(&config("")), "");
-        let idle = config(
-            "[monitor]\ndashboard_refresh_ms = 5\n[peer]\nqueue_messages_max = 9\n[drain]\nnotice_ms = 5\n",
-        );
-        let line = notice(&idle);
-        let wanted = "release: peer.queue_messages_max, monitor.dashboard_refresh_ms\n";
-        assert!(line.ends_with(wanted) && line.lines().count() == 1, "{line}");
-        assert!(!as_table(&rows(&idle), Paint::off()).contains("dashboard"));
-        let json = as_json(&idle_rows(&idle).collect::<Vec<_>>());
-        assert_eq!(json.matches("\"planned\": true").count(), 2, "{json}");
     }
 
     #[test]

@@ -5,7 +5,6 @@
 use std::fmt::Write as _;
 
 use super::key::{Fallback, Key, Kind};
-use super::planned::PLANNED;
 use super::render::list_head;
 use super::sections;
 
@@ -17,16 +16,6 @@ override everything. Set any key except those of lists with `--set section.key=v
 error.
 
 `erlmcp-node config show` prints every value with its source. `erlmcp-node config check` lists all errors.
-";
-
-const PLANNED_HEAD: &str = "
-## Without effect in this release
-
-Later releases will use these keys. A file may set them to any value; the node ignores them and names them in
-its log at the start.
-
-| key | purpose |
-|---|---|
 ";
 
 /// The text of `docs/configuration.md`.
@@ -42,10 +31,6 @@ pub fn document() -> String {
         let variable = if sections::is_listed(key) { String::new() } else { format!("`{}`", key.variable()) };
         let (name, default, range, about) = (key.name(), default(key), range(key), plain(key.about));
         let _ = writeln!(out, "| `{name}` | {default} | {range} | {} | {about} | {variable} |", key.unit);
-    }
-    out.push_str(PLANNED_HEAD);
-    for key in PLANNED {
-        let _ = writeln!(out, "| `{}` | {} |", key.path, plain(key.about));
     }
     out
 }

@@ -52,8 +52,6 @@ pub enum Kind {
     Texts,
     /// A table of texts.
     TextMap,
-    /// Any value, because this release does not read it.
-    Any,
     /// No value, because the program always uses this one.
     Fixed(&'static str),
 }
@@ -182,7 +180,7 @@ impl Key {
                 let parts = text.split(',').map(str::trim).filter(|part| !part.is_empty());
                 Value::Array(parts.map(|part| Value::String(part.to_string())).collect())
             }
-            Kind::Any | Kind::Fixed(_) => text.parse().unwrap_or_else(|_| as_text()),
+            Kind::Fixed(_) => text.parse().unwrap_or_else(|_| as_text()),
             _ => as_text(),
         }
     }
@@ -204,7 +202,7 @@ impl Key {
             }
             (Kind::IntOr { word, .. }, Value::String(text)) => text == word,
             (Kind::Ratio, Value::Float(part)) => (0.0..=1.0).contains(part),
-            (Kind::Bool, Value::Boolean(_)) | (Kind::Any, _) => true,
+            (Kind::Bool, Value::Boolean(_)) => true,
             (Kind::Text { empty }, Value::String(text)) => is_text(text) && (empty || !text.is_empty()),
             (Kind::Name, Value::String(text)) => is_name(text),
             (Kind::OneOf(words), Value::String(text)) => words.contains(&text.as_str()),
@@ -245,7 +243,6 @@ impl fmt::Display for Kind {
             Kind::Address { auto: false } => write!(f, "HOST:PORT such as \"10.0.0.7:9200\""),
             Kind::Texts => write!(f, "a list of texts"),
             Kind::TextMap => write!(f, "a table of texts"),
-            Kind::Any => write!(f, "any value"),
             Kind::Fixed(value) => write!(f, "removed, because its value is fixed at {value}"),
         }
     }

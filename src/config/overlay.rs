@@ -10,7 +10,6 @@ use toml::{Table, Value};
 
 use super::error::{ConfigError, Origin, Problem};
 use super::key::{Fallback, Key};
-use super::planned::PLANNED;
 use super::sections;
 
 /// Variables with a second, shorter name.
@@ -66,7 +65,6 @@ pub struct Sources {
 pub struct Settings {
     values: BTreeMap<&'static str, (Value, Origin)>,
     lists: BTreeMap<&'static str, (Vec<Table>, Origin)>,
-    without_effect: BTreeMap<&'static str, (Value, Origin)>,
 }
 
 impl Settings {
@@ -122,30 +120,6 @@ impl Settings {
         self.lists.get(path).map_or((&[], &Origin::Default), |(elements, origin)| (elements, origin))
     }
 
-    /// Keys that were set although they have no effect in this release, in the order of the table.
-    pub fn without_effect(&self) -> impl Iterator<Item = (&'static Key, &Value, &Origin)> {
-        PLANNED.iter().filter_map(|key| {
-            let (value, origin) = self.without_effect.get(key.path)?;
-            Some((key, value, origin))
-        })
-    }
-
-    /// One line with the keys of [`Settings::without_effect`] and their sources; none if there are none.
-    #[must_use]
-    pub fn notice(&self) -> Option<String> {
-        let mut origins: Vec<String> = Vec::new();
-        let mut paths = Vec::new();
-        for (key, _, origin) in self.without_effect() {
-            let origin = origin.to_string();
-            if !origins.contains(&origin) {
-                origins.push(origin);
-            }
-            paths.push(key.path);
-        }
-        let (origins, keys) = (origins.join(", "), paths.join(", "));
-        (!paths.is_empty()).then(|| format!("{origins}: these keys have no effect in this release: {keys}"))
-    }
-
     /// Source of a key's value.
     #[must_use]
     pub fn origin(&self, path: &str) -> Origin {
@@ -191,9 +165,7 @@ impl Settings {
     fn take_value(&mut self, origin: &Origin, key: &'static Key, value: Value, faults: &mut Vec<Problem>) {
         match key.check(&value) {
             Ok(()) => {
-                let is_planned = PLANNED.iter().any(|planned| planned.path == key.path);
-                let taken = if is_planned { &mut self.without_effect } else { &mut self.values };
-                taken.insert(key.path, (value, origin.clone()));
+                self.values.insert(key.path, (value, origin.clone()));
             }
             Err(wanted) => faults.push(bad_value(origin, key.path, &value, wanted)),
         }

@@ -74,22 +74,6 @@ fn an_unknown_key_in_an_element_names_the_element() {
 }
 
 #[test]
-fn keys_without_effect_may_have_any_value_and_are_named_in_one_line_wherever_they_were_set() {
-    assert_eq!(read(&["[raft]\nheartbeat_ms = 50\n"], &[], &[]).unwrap().notice(), None);
-    let file = "[monitor]\ndashboard_refresh_ms = 5\n[peer]\npool_connections = 7\n";
-    let flags = [("peer.pool_connections", "off")];
-    let settings = read(&[file], &[("ERLMCP_SESSION_STICKY", "false")], &flags).unwrap();
-    let notice = settings.notice().unwrap();
-    let wanted = "0.toml: these keys have no effect in this release: \
-                  peer.pool_connections, session.sticky, monitor.dashboard_refresh_ms";
-    assert!(notice.starts_with("--set peer.pool_connections, ") && notice.ends_with(wanted), "{notice}");
-    assert!(
-        settings.value("monitor.dashboard_refresh_ms").is_none()
-            && !settings.to_table().contains_key("peer.pool")
-    );
-}
-
-#[test]
 fn a_key_with_a_fixed_value_is_refused_with_that_value_wherever_it_is_set() {
     let wanted = "raft.keep_entries is 5; it must be removed, because its value is fixed at 1000";
     let flag = [("raft.keep_entries", "5")];

@@ -78,7 +78,7 @@ pub fn explanation(key: &Key) -> String {
     match (key.kind, key.unit) {
         (Kind::Int { min, max }, "") => _ = write!(text, " From {min} to {max}."),
         (Kind::Int { min, max }, unit) => _ = write!(text, " {min} to {max} {unit}."),
-        (Kind::Texts | Kind::TextMap | Kind::Bool | Kind::Text { .. } | Kind::Any, _) => {}
+        (Kind::Texts | Kind::TextMap | Kind::Bool | Kind::Text { .. }, _) => {}
         (kind, _) => _ = write!(text, " {}.", capitalised(&kind.to_string())),
     }
     match key.fallback {

@@ -11,8 +11,8 @@ use strsim::levenshtein;
 use toml::{Table, Value};
 
 use super::{
-    Admin, Budget, Cluster, Connections, Drain, FIXED, Gateway, Http, Key, KnownNode, Limits, Monitor,
-    PLANNED, Peer, Quota, Raft, Runtime, Session, Tcp, Telemetry, Upstream,
+    Admin, Budget, Cluster, Connections, Drain, FIXED, Gateway, Http, Key, KnownNode, Limits, Monitor, Peer,
+    Quota, Raft, Runtime, Session, Tcp, Telemetry, Upstream,
 };
 
 /// All sections together.
@@ -63,15 +63,14 @@ const SECTIONS: &[&[Key]] = &[
 /// Sections that are lists of tables, as in `[[upstream]]`.
 pub const LISTS: &[&str] = &["cluster.nodes", "upstream"];
 
-/// Every key that acts, in the order of the shipped files.
+/// Every key that can be set, in the order of the shipped files.
 pub fn all() -> impl Iterator<Item = &'static Key> {
     SECTIONS.iter().copied().flatten()
 }
 
-/// Every key that a source may contain: those with an effect, those without one in this release, and those
-/// with a fixed value.
+/// Every key that the parser knows: those that can be set, and those with a fixed value.
 pub(super) fn known() -> impl Iterator<Item = &'static Key> {
-    all().chain(PLANNED).chain(FIXED)
+    all().chain(FIXED)
 }
 
 /// The key of this path.
@@ -97,7 +96,6 @@ pub fn is_listed(key: &Key) -> bool {
 pub(super) fn nearest(path: &str) -> Option<&'static str> {
     let name = path.rsplit('.').next().unwrap_or(path);
     let best = all()
-        .chain(PLANNED)
         .map(|key| (levenshtein(path, key.path).min(levenshtein(name, key.name()) + 1), key.path))
         .min()?;
     (best.0 <= path.len().div_ceil(3)).then_some(best.1)
@@ -147,7 +145,7 @@ mod tests {
 
     #[test]
     fn every_default_is_within_its_own_range_and_every_key_says_why() {
-        for key in all().chain(PLANNED) {
+        for key in all() {
             if let Some(value) = key.default_value() {
                 assert_eq!(key.check(&value), Ok(()), "{}", key.path);
             }
