@@ -33,5 +33,5 @@ pub use key::{Fallback, Key, Kind};
 pub use overlay::{Settings, Sources};
 pub use process::{Admin, Format, Monitor, Runtime, Telemetry};
 pub use quota::{Budget, Lease, Never, Quota};
-pub use render::{Shipped, explanation, render};
+pub use render::{explanation, render};
 pub use sections::{LISTS, Sections, all as keys, is_listed};

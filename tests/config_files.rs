@@ -1,13 +1,13 @@
 //! The shipped configuration files, `docs/configuration.md` and `docs/metrics.md` say exactly what the
 //! program does.
 //!
-//! They are made from the table of keys and the table of figures: after a change of one,
+//! The two pages are made from the table of keys and the table of figures: after a change of one,
 //! `ERLMCP_REWRITE=1 cargo test --test config_files` writes them anew.
 #![allow(clippy::unwrap_used, reason = "a test that cannot read its files has failed")]
 
 use std::path::{Path, PathBuf};
 
-use erlmcp::config::{self, Config, Key, Kind, Origin, Settings, Shipped, Sources};
+use erlmcp::config::{self, Config, Key, Kind, Origin, Settings, Sources};
 use erlmcp_ledger::Limits;
 
 fn shipped(name: &str) -> PathBuf {
@@ -31,16 +31,6 @@ fn is_rendered(name: &str, rendered: &str) {
 }
 
 #[test]
-fn cluster_toml_is_the_table_of_keys() {
-    is_rendered("config/cluster.toml", &config::render(Shipped::Cluster));
-}
-
-#[test]
-fn runtime_toml_is_the_table_of_keys() {
-    is_rendered("config/runtime.toml", &config::render(Shipped::Runtime));
-}
-
-#[test]
 fn the_page_of_the_configuration_is_the_table_of_keys() {
     is_rendered("docs/configuration.md", &config::document());
 }
@@ -51,17 +41,17 @@ fn the_page_of_the_metrics_is_the_table_of_figures() {
 }
 
 #[test]
-fn shipped_files_set_every_key_to_its_default() {
-    let shipped = read(&["cluster.toml", "runtime.toml"]);
-    let default = read(&[]);
-    for key in config::keys().filter(|key| !config::is_listed(key)) {
-        let (value, origin) = shipped.value(key.path).unwrap();
-        assert!(matches!(origin, Origin::File(_)), "{} is in no shipped file", key.path);
-        assert_eq!(value, default.value(key.path).unwrap().0, "{}", key.path);
-    }
-    for list in config::LISTS {
-        assert!(shipped.list(list).0.is_empty(), "{list} is commented out as shipped");
-    }
+fn the_shipped_files_change_no_default() {
+    let shipped = Config::check(1, read(&["cluster.toml", "runtime.toml"])).unwrap();
+    let default = Config::check(1, read(&[])).unwrap();
+    assert_eq!(format!("{:#?}", shipped.sections), format!("{:#?}", default.sections));
+}
+
+#[test]
+fn the_shipped_file_does_not_override_the_variables_of_opentelemetry() {
+    let environment = vec![("OTEL_EXPORTER_OTLP_ENDPOINT".to_owned(), "http://other:4318".to_owned())];
+    let sources = Sources { files: vec![shipped("cluster.toml")], environment, ..Sources::default() };
+    assert_eq!(Config::load(1, &sources).unwrap().sections.telemetry.otlp_endpoint, "http://other:4318");
 }
 
 #[test]
@@ -81,25 +71,17 @@ fn bench_toml_is_valid_and_changes_each_key_it_names() {
 }
 
 #[test]
-fn the_commented_examples_of_lists_are_valid_once_uncommented() {
+fn cluster_toml_is_valid_with_every_example_uncommented() {
     let text = std::fs::read_to_string(shipped("cluster.toml")).unwrap();
-    let mut list = String::new();
-    let mut inside = false;
-    for line in text.lines() {
-        inside = (inside || line.starts_with("# [[")) && !line.is_empty();
-        let bare = line.trim_start_matches("# ");
-        // A server has a command or a url: take the command.
-        if inside && (bare.starts_with("[[") || bare.contains(" = ") && !bare.starts_with("url")) {
-            list.push_str(bare);
-            list.push('\n');
-        }
-    }
+    let is_example = |line: &&str| line.starts_with("[[") || line.contains(" = ");
+    let lines = text.lines().map(|line| line.strip_prefix("# ").filter(is_example).unwrap_or(line));
     let folder = tempfile::tempdir().unwrap();
-    let path = folder.path().join("lists.toml");
-    std::fs::write(&path, &list).unwrap();
-    let config = Config::load(1, &Sources { files: vec![path], ..Sources::default() });
-    let config = config.map_err(|error| format!("{error}\n{list}")).unwrap();
-    assert_eq!((config.nodes.len(), config.sections.upstream.len()), (1, 1));
+    let path = folder.path().join("uncommented.toml");
+    std::fs::write(&path, lines.collect::<Vec<_>>().join("\n")).unwrap();
+    let config = Config::load(1, &Sources { files: vec![path], ..Sources::default() }).unwrap();
+    let upstreams = config.sections.upstream.iter().map(|one| (one.command.is_some(), one.url.is_some()));
+    assert_eq!(upstreams.collect::<Vec<_>>(), [(true, false), (false, true)]);
+    assert_eq!((config.nodes.len(), config.sections.limits.enabled), (3, true));
 }
 
 /// Keys that `config` resolves and hands on under another name: what of a `Config` stands for each.

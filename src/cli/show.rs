@@ -4,7 +4,7 @@
 
 use serde_json::{Value as Json, json};
 
-use crate::config::{self, Config, Key, LISTS, Origin, Shipped, keys};
+use crate::config::{self, Config, Key, LISTS, Origin, keys};
 use crate::telemetry;
 
 use super::args::{ConfigArgs, ShowArgs};
@@ -28,7 +28,7 @@ pub(super) fn check(args: &ShowArgs, from: &ConfigArgs) -> Result<String, CliErr
 
 pub(super) fn show(args: &ShowArgs, from: &ConfigArgs) -> Result<String, CliError> {
     if args.defaults {
-        return Ok(config::render(Shipped::Cluster) + "\n" + &config::render(Shipped::Runtime));
+        return Ok(config::render());
     }
     let config = settings::load(args.id, from)?;
     let wanted = |path: &str| args.prefix.as_ref().is_none_or(|prefix| path.starts_with(prefix.as_str()));

@@ -16,6 +16,7 @@ override everything. Set any key except those of lists with `--set section.key=v
 error.
 
 `erlmcp-node config show` prints every value with its source. `erlmcp-node config check` lists all errors.
+The shipped files contain the most common keys; `erlmcp-node config show --defaults` prints a file with all.
 ";
 
 /// The text of `docs/configuration.md`.

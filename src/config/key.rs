@@ -1,7 +1,7 @@
 //! One key of the configuration: its name, its allowed values, and its text.
 //!
-//! Errors, `config show`, the shipped files and the documentation are all made from the table of keys. A key
-//! that is not in the table does not exist.
+//! Errors, `config show` and the documentation are all made from the table of keys. A key that is not in the
+//! table does not exist.
 
 use std::fmt;
 use std::net::SocketAddr;
@@ -110,7 +110,7 @@ macro_rules! section {
         }
 
         impl $name {
-            /// The rows of the keys, in the order of the shipped files.
+            /// The rows of the keys, in the order of the documentation.
             pub(super) const KEYS: &[super::Key] = &[$(super::Key {
                 path: concat!($section, ".", stringify!($key)),
                 kind: section!(@kind $allowed $(, $unit)?),

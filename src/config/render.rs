@@ -1,6 +1,4 @@
-//! The table of keys as the commented TOML that is shipped in `config/`.
-//!
-//! A test compares the files with this output, so their comments always match the program.
+//! The table of keys as commented TOML: the output of `erlmcp-node config show --defaults`.
 
 use std::fmt::Write as _;
 
@@ -12,43 +10,18 @@ use super::sections;
 /// Columns of a comment line.
 const COLUMNS: usize = 100;
 
-/// Which shipped file.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Shipped {
-    /// `config/cluster.toml`: all but the process.
-    Cluster,
-    /// `config/runtime.toml`: threads, files, processors.
-    Runtime,
-}
+const HEAD: &str = "Configuration of a node. Every key has its default value here, so you need to keep only \
+    the keys that you change. Environment variables (ERLMCP_<SECTION>_<KEY>) override this file, and command \
+    line flags override both. `erlmcp-node config show` prints the values in use. The same keys as a table: \
+    docs/configuration.md";
 
-impl Shipped {
-    fn holds(self, key: &Key) -> bool {
-        (key.section() == "runtime") == (self == Shipped::Runtime)
-    }
-
-    fn head(self) -> &'static str {
-        match self {
-            Shipped::Cluster => {
-                "Configuration of a node. Every key has its default value here, so you need to keep only \
-                 the keys that you change. Environment variables (ERLMCP_<SECTION>_<KEY>) override this \
-                 file, and command line flags override both. `erlmcp-node config show` prints the values \
-                 in use. The same keys as a table: docs/configuration.md"
-            }
-            Shipped::Runtime => {
-                "Threads and files of a node. Every key has its default value here, so you need to keep \
-                 only the keys that you change."
-            }
-        }
-    }
-}
-
-/// The text of a shipped file.
+/// A configuration file with every key, its default and its explanation.
 #[must_use]
-pub fn render(file: Shipped) -> String {
+pub fn render() -> String {
     let mut out = String::new();
-    comment(&mut out, file.head());
+    comment(&mut out, HEAD);
     let mut section = "";
-    for key in sections::all().filter(|key| file.holds(key)) {
+    for key in sections::all() {
         let is_listed = sections::is_listed(key);
         if key.section() != section {
             section = key.section();

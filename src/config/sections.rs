@@ -38,7 +38,7 @@ pub struct Sections {
     pub runtime: Runtime,
 }
 
-/// The rows of every section, in the order of the shipped files.
+/// The rows of every section, in the order of the documentation.
 const SECTIONS: &[&[Key]] = &[
     Cluster::KEYS,
     KnownNode::KEYS,
@@ -63,7 +63,7 @@ const SECTIONS: &[&[Key]] = &[
 /// Sections that are lists of tables, as in `[[upstream]]`.
 pub const LISTS: &[&str] = &["cluster.nodes", "upstream"];
 
-/// Every key that can be set, in the order of the shipped files.
+/// Every key that can be set, in the order of the documentation.
 pub fn all() -> impl Iterator<Item = &'static Key> {
     SECTIONS.iter().copied().flatten()
 }
