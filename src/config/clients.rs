@@ -80,6 +80,9 @@ section! {
     make_room_idle_ms: u64 = 5_000, 100..=3_600_000, "milliseconds";
     /// New connections that this node takes each second. Further ones wait in the listen queue.
     accept_per_second: u32 = 5_000, 1..=1_000_000, "connections";
+    /// Kernel send and receive buffer of each client connection (SO_SNDBUF, SO_RCVBUF). 0 leaves both to the
+    /// kernel's autotuning. The kernel caps other values at net.core.wmem_max and net.core.rmem_max.
+    socket_buffer_bytes: u32 = 0, 0..=268_435_456, "bytes";
     /// Open files reserved for the data store, other nodes, operators and clients that are refused. Upstreams
     /// get at most a quarter of the rest, clients get the remainder.
     reserve_files: u32 = 512, 32..=65_536, "files";

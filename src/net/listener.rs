@@ -118,9 +118,11 @@ pub struct ListenerOptions {
 
 /// Binds `address` for the current runtime, with a long queue. Port 0 takes any.
 ///
+/// Its connections get `buffer_bytes` as send buffer and as receive buffer; 0 leaves both to the kernel.
+///
 /// # Errors
 /// The system's own, for instance that the address is in use.
-pub fn bind(address: SocketAddr, backlog: u32) -> io::Result<TcpListener> {
+pub fn bind(address: SocketAddr, backlog: u32, buffer_bytes: u32) -> io::Result<TcpListener> {
     let socket = if address.is_ipv4() { TcpSocket::new_v4()? } else { TcpSocket::new_v6()? };
     socket.set_reuseaddr(true)?;
     // Its connections inherit this: a client that has vanished is noticed within two minutes.
@@ -128,6 +130,11 @@ pub fn bind(address: SocketAddr, backlog: u32) -> io::Result<TcpListener> {
     sockopt::set_tcp_keepidle(&socket, KEEPALIVE_TIME)?;
     sockopt::set_tcp_keepintvl(&socket, KEEPALIVE_TIME / 4)?;
     sockopt::set_tcp_keepcnt(&socket, 4)?;
+    // Inherited too. It must be set before `listen`, because the handshake fixes the TCP window scale.
+    if buffer_bytes > 0 {
+        socket.set_send_buffer_size(buffer_bytes)?;
+        socket.set_recv_buffer_size(buffer_bytes)?;
+    }
     socket.bind(address)?;
     socket.listen(backlog)
 }
@@ -371,4 +378,32 @@ impl<F: Future<Output = ()>> Future for Served<F> {
 struct Room {
     is_gone: oneshot::Receiver<()>,
     _turn: OwnedSemaphorePermit,
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// Send and receive buffer of a connection that a port with `buffer_bytes` has accepted.
+    async fn accepted_buffers(buffer_bytes: u32) -> [usize; 2] {
+        let port = bind(([127, 0, 0, 1], 0).into(), 1, buffer_bytes).unwrap();
+        let _client = TcpStream::connect(port.local_addr().unwrap()).await.unwrap();
+        let (stream, _) = Listener::Tcp(port).accept().await.unwrap();
+        let Either::Left(stream) = stream else { panic!("not TCP") };
+        assert!(sockopt::socket_keepalive(&stream).unwrap() && stream.nodelay().unwrap());
+        [sockopt::socket_send_buffer_size(&stream), sockopt::socket_recv_buffer_size(&stream)]
+            .map(Result::unwrap)
+    }
+
+    #[tokio::test]
+    async fn a_connection_inherits_the_buffer_size_of_its_port() {
+        // Linux reports twice the size, see socket(7).
+        assert_eq!(accepted_buffers(50_000).await, [100_000; 2]);
+    }
+
+    #[tokio::test]
+    async fn a_buffer_size_of_0_is_not_passed_to_the_kernel_as_its_minimum() {
+        let (default, least) = (accepted_buffers(0).await, accepted_buffers(1).await);
+        assert!(default[0] > least[0] && default[1] > least[1], "{default:?}, {least:?}");
+    }
 }

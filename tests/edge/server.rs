@@ -75,8 +75,8 @@ impl Server {
         config.http.allowed_origins = vec!["https://app.example.com".to_owned()];
         change(&mut config);
         let config = Arc::new(config);
-        let socket = net::bind("127.0.0.1:0".parse().unwrap(), 64).unwrap();
-        let tcp_socket = net::bind("127.0.0.1:0".parse().unwrap(), 64).unwrap();
+        let socket = net::bind("127.0.0.1:0".parse().unwrap(), 64, 0).unwrap();
+        let tcp_socket = net::bind("127.0.0.1:0".parse().unwrap(), 64, 0).unwrap();
         let (address, tcp) = (socket.local_addr().unwrap(), tcp_socket.local_addr().unwrap());
         let fake = Fake::new();
         let stop = ending.drain.clone();

@@ -35,7 +35,7 @@ impl Node {
         }
         let (stop, recorder, config) =
             (CancellationToken::new(), Arc::<Recorder>::default(), Arc::<ServiceConfig>::default());
-        let socket = net::bind("127.0.0.1:0".parse().unwrap(), 64).unwrap();
+        let socket = net::bind("127.0.0.1:0".parse().unwrap(), 64, 0).unwrap();
         let address = socket.local_addr().unwrap();
         let key = TaskKey::random();
         let exchange = Exchange::start(ExchangeOptions {
