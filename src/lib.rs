@@ -5,6 +5,7 @@
 //! limit).
 #![warn(clippy::expect_used)]
 
+mod affinity;
 pub mod client_address;
 pub mod clock;
 pub mod config;

@@ -57,6 +57,9 @@ section! {
 
     /// Threads that serve clients. 0 means one for each core.
     worker_threads: usize = 0, 0..=1024, "threads";
+    /// Pin each worker thread to one of the CPUs that the process may use, round robin. Other threads and
+    /// upstream processes are not pinned. Give each node on a machine its own CPUs, for example with taskset.
+    cpu_binding: bool = false, Kind::Bool;
     /// Limit on open files that the node sets for itself at its start. 0 means as many as the system allows.
     open_files: u64 = 0, 0..=1_073_741_816, "files";
     /// Connections that may wait to be accepted. The system limits this to net.core.somaxconn.

@@ -23,6 +23,7 @@ use super::waiting::WaitingCalls;
 use super::{figures, leader, operators, options, upstreams};
 use crate::admin::{Admin, AdminToken, Readiness, StatusSource};
 use crate::admission::{Gate, SharedBudget};
+use crate::affinity;
 use crate::cli::Launch;
 use crate::clock;
 use crate::config::ServiceConfig;
@@ -51,8 +52,8 @@ const SAMPLE_INTERVAL: Duration = Duration::from_secs(1);
 /// [`NodeError`]: why it could not start, or could not go on.
 pub fn run(launch: Launch) -> Result<(), NodeError> {
     let config = &launch.config;
-    let control = runtime("control", CONTROL_THREADS)?;
-    let data = runtime("data", options::worker_threads(config))?;
+    let control = runtime("control", CONTROL_THREADS, false)?;
+    let data = runtime("data", options::worker_threads(config), config.sections.runtime.cpu_binding)?;
     let bound = {
         let _inside = data.enter();
         Bound::bind(config, control.handle())?
@@ -60,8 +61,13 @@ pub fn run(launch: Launch) -> Result<(), NodeError> {
     data.block_on(run_node(launch, bound, control.handle()))
 }
 
-fn runtime(name: &'static str, threads: usize) -> Result<Runtime, NodeError> {
-    Builder::new_multi_thread()
+fn runtime(name: &'static str, threads: usize, is_pinned: bool) -> Result<Runtime, NodeError> {
+    let mut builder = Builder::new_multi_thread();
+    if is_pinned {
+        affinity::pin_workers(&mut builder)
+            .map_err(|source| NodeError::System { what: "read the CPU affinity", source })?;
+    }
+    builder
         .worker_threads(threads)
         .max_blocking_threads(BLOCKING_THREADS)
         .thread_name(name)

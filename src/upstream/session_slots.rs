@@ -16,6 +16,7 @@ use parking_lot::Mutex;
 use tokio::sync::Semaphore;
 
 use super::permits::{NoPermit, part_of};
+use crate::affinity;
 
 /// Time for which one start or end delays the next one: most programs need the processor only at first.
 const TURN: Duration = Duration::from_millis(250);
@@ -75,7 +76,7 @@ impl<T: SlotContent> SessionSlots<T> {
         let held = SlotTable { by_key: HashMap::new(), by_address: HashMap::new() };
         let of_client_max = part_of(max, percent);
         // One processor is left for clients.
-        let processors = std::thread::available_parallelism().map_or(1, NonZero::get);
+        let processors = affinity::unpinned(std::thread::available_parallelism).map_or(1, NonZero::get);
         let starts = Arc::new(Semaphore::new(processors.saturating_sub(1).max(1)));
         SessionSlots { max, of_client_max, turns: Arc::default(), starts, held: Mutex::new(held) }
     }

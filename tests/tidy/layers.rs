@@ -17,6 +17,7 @@ const ROWS: &[(u8, &[&str])] = &[
     (
         0,
         &[
+            "affinity",
             "causes",
             "client_address",
             "clock",

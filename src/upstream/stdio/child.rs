@@ -19,6 +19,7 @@ use tokio::time::timeout;
 
 use super::guard::Guard;
 use super::launcher::LAUNCHER_COMMAND;
+use crate::affinity;
 use crate::upstream::failure::{Failure, missing_program};
 use crate::upstream::options::UpstreamOptions;
 use crate::upstream::secrets::resolve;
@@ -83,12 +84,14 @@ impl Spawner {
     pub(in crate::upstream) fn start(launcher: Option<Vec<OsString>>) -> io::Result<Arc<Spawner>> {
         let (starts, mut queue) = mpsc::channel::<Start>(STARTS_MAX);
         let runtime = tokio::runtime::Handle::current();
-        std::thread::Builder::new().name("upstream-start".to_owned()).spawn(move || {
+        let serve = move || {
             let _inside = runtime.enter();
             while let Some((mut command, reply)) = queue.blocking_recv() {
                 let _ = reply.send(command.spawn());
             }
-        })?;
+        };
+        // All children inherit the CPU affinity of this thread.
+        affinity::unpinned(|| std::thread::Builder::new().name("upstream-start".to_owned()).spawn(serve))?;
         Ok(Arc::new(Spawner { starts, launcher, guard: OnceLock::new() }))
     }
 

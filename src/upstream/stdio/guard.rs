@@ -14,6 +14,8 @@ use std::process::{ChildStdin, Stdio};
 use parking_lot::Mutex;
 use rustix::process::{Pid, Signal, kill_process_group};
 
+use crate::affinity;
+
 /// The first argument that makes the node's program a guard.
 pub const GUARD_COMMAND: &str = "upstream-guard";
 
@@ -43,7 +45,7 @@ impl Guard {
         // In a group of its own: signals from the terminal are for the node.
         command.args(args).arg(GUARD_COMMAND).env_clear().current_dir("/").process_group(0);
         command.stdin(Stdio::piped()).stdout(Stdio::null()).stderr(Stdio::null());
-        let mut guard = command.spawn()?;
+        let mut guard = affinity::unpinned(|| command.spawn())?;
         let stdin = guard.stdin.take().ok_or(std::io::ErrorKind::BrokenPipe)?;
         // A guard that does not read is never to hold the node up.
         rustix::io::ioctl_fionbio(&stdin, true)?;
