@@ -1,6 +1,9 @@
 //! The results of a benchmark: each figure beside its target and that of the smallest possible servers, as a
 //! table, as a page, and for programs.
 
+mod chart;
+mod page;
+
 use std::fs;
 use std::path::{Path, PathBuf};
 use std::process::ExitCode;
@@ -21,10 +24,6 @@ const NOISE_OF_MEDIANS: f64 = 0.05;
 const SEVERAL: usize = 3;
 /// Clients from which on the memory of each can be told from that of the process.
 const MANY: u64 = 10_000;
-
-const PAGE: &str = include_str!("benchmark.html");
-const CHARTS: &str = include_str!("../vendor/uplot/uPlot.iife.min.js");
-const CHARTS_STYLE: &str = include_str!("../vendor/uplot/uPlot.min.css");
 
 /// Condition for a figure.
 #[derive(Clone, Copy)]
@@ -138,10 +137,7 @@ pub(crate) fn report(args: &ReportArgs) -> Result<ExitCode> {
     let file = |ending: &str| with_ending(&args.out, ending);
     fs::write(file("json"), serde_json::to_vec_pretty(&results)?)?;
     fs::write(file("csv"), csv(&figures))?;
-    // In a script, "</" would end it.
-    let data = results.to_string().replace("</", "<\\/");
-    let page = PAGE.replace("/* style of the charts */", CHARTS_STYLE).replace("/* charts */", CHARTS);
-    fs::write(file("html"), page.replace("/* results */", &data))?;
+    fs::write(file("html"), page::render(&figures, &results)?)?;
     report::print(&format!("{}\n{verdict}\n{}\n", table(&figures), file("html").display()))?;
     Ok(ExitCode::from(u8::from(missed > 0)))
 }
@@ -323,6 +319,19 @@ fn table(figures: &[Figure]) -> String {
     text
 }
 
+/// A number for people: with thousands separators, and with up to two decimals below 100.
+fn number(value: f64) -> String {
+    if value < 100.0 {
+        // Adding 0 turns -0, the sum of no values, into 0.
+        return format!("{:.2}", value + 0.0).trim_end_matches('0').trim_end_matches('.').to_owned();
+    }
+    let mut text = format!("{:.0}", value.round());
+    for at in (1..text.len().saturating_sub(2)).rev().step_by(3) {
+        text.insert(at, ',');
+    }
+    text
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -359,6 +368,12 @@ mod tests {
             ("another node leads", 2_100.0, None, Some(false)),
         ];
         assert_eq!(seen, expected);
+    }
+
+    #[test]
+    fn numbers_have_thousands_separators_and_decimals_only_below_100() {
+        let shown = [-0.0, 0.676, 10.0, 99.5, 100.4, 999.6, 100_000.0, 1_234_567.0].map(number);
+        assert_eq!(shown, ["0", "0.68", "10", "99.5", "100", "1,000", "100,000", "1,234,567"]);
     }
 
     #[test]

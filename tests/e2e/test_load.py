@@ -13,7 +13,6 @@ import time
 import pytest
 from crowd import TCP_OFFSET
 from node import BINARY, ROOT, free_port_base, wait_for
-from test_conformance import usable_node
 
 LOAD = BINARY.parent / "erlmcp-load"
 SCRIPT = ROOT / "scripts" / "hold-100k.sh"
@@ -154,13 +153,11 @@ def test_the_benchmark_writes_a_page_that_compares_the_cluster_with_the_smallest
     figures = {(one["benchmark"], one["name"]): one for one in json.loads(results.read_text())["figures"]}
     assert figures["latency", "failed requests"]["value"] == 0 and figures["latency", "median"]["floor"] > 0
     assert table.read_text().count("\n") == 1 + len(figures)
-    # The page needs nothing else, and its scripts can be read.
+    # The page needs nothing else, not even JavaScript.
     text = page.read_text()
     assert not re.search(r"(src|href)=|@import|url\(", text)
-    for number, script in enumerate(re.findall(r"<script>(.*?)</script>", text, re.DOTALL)):
-        (tmp_path / f"{number}.js").write_text(script)
-        checked = subprocess.run([usable_node(), "--check", tmp_path / f"{number}.js"], capture_output=True, text=True)
-        assert checked.returncode == 0, checked.stderr
+    assert re.findall(r"<script[^>]*>", text) == ['<script type="application/json" id="results">']
+    assert "<svg " in text and all(f"<td>{benchmark}: {name}</td>" in text for benchmark, name in figures)
     # The same measurements again: each figure stands beside that of the earlier run, and none has changed.
     runs = tmp_path / "runs"
     runs.write_text("\n".join(json.dumps(one) for one in json.loads(results.read_text())["runs"]))

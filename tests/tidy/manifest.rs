@@ -13,10 +13,7 @@ const SILENT: &[(&str, &str)] = &[
     ("data/README.md", "What the nodes keep in this folder"),
     ("docs/benchmark/2026-12-24.csv", "Its figures as a table"),
     ("docs/benchmark/2026-12-24.html", "Result of a full benchmark, with up to 100,000 clients"),
-    ("load/src/benchmark.html", "The page of a benchmark, without its figures and charts"),
-    ("load/vendor/uplot/LICENSE", "MIT"),
-    ("load/vendor/uplot/uPlot.iife.min.js", "uPlot, which draws the charts of the benchmark"),
-    ("load/vendor/uplot/uPlot.min.css", "Style of uPlot"),
+    ("load/src/benchmark/head.html", "Title and style of the page of a benchmark"),
     ("raft/tests/fixtures/format1.txt", "A data store of the first format, for tests"),
     ("rustfmt.toml", "Format of Rust code"),
 ];
