@@ -123,15 +123,20 @@ impl Trees {
         if dropped.is_err() {
             return;
         }
-        wait_until(RELEASE_LIMIT, || file.try_lock().is_ok());
+        wait_until(RELEASE_LIMIT, || is_released(&file));
     }
+}
+
+/// Whether sled's file is not locked. A child process may inherit `file`, so it must not stay locked either.
+fn is_released(file: &File) -> bool {
+    file.try_lock().is_ok() && file.unlock().is_ok()
 }
 
 /// Waits until an open that failed has let go of sled's file.
 pub(crate) fn wait_for_release(layout: &Layout) -> Result<(), StorageError> {
     let path = layout.sled.join("db");
     let file = File::open(&path).map_err(|e| StorageError::io("open", &path, e))?;
-    if wait_until(RELEASE_LIMIT, || file.try_lock().is_ok()) {
+    if wait_until(RELEASE_LIMIT, || is_released(&file)) {
         return Ok(());
     }
     Err(StorageError::io("open again", &path, ErrorKind::ResourceBusy.into()))

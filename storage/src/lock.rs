@@ -15,7 +15,14 @@ pub(crate) const LOCK_FILE: &str = "lock";
 /// Locked as long as this value exists.
 #[derive(Debug)]
 pub(crate) struct DirLock {
-    _file: File,
+    file: File,
+}
+
+impl Drop for DirLock {
+    /// Closing is not enough: a child process that another thread is starting holds a copy until its `exec`.
+    fn drop(&mut self) {
+        let _ = self.file.unlock();
+    }
 }
 
 impl DirLock {
@@ -37,7 +44,7 @@ impl DirLock {
             Err(TryLockError::Error(error)) => return Err(StorageError::io("lock", &path, error)),
         }
         write_pid(&mut file, &path)?;
-        Ok(Self { _file: file })
+        Ok(Self { file })
     }
 }
 
@@ -58,5 +65,20 @@ fn write_pid(file: &mut File, path: &Path) -> Result<(), StorageError> {
     match write(file) {
         Err(e) if e.kind() != std::io::ErrorKind::StorageFull => Err(StorageError::io("write", path, e)),
         _ => Ok(()),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_copy_of_the_descriptor_does_not_keep_the_lock() {
+        let dir = tempfile::tempdir().unwrap();
+        let lock = DirLock::take(dir.path()).unwrap();
+        let _of_a_child = lock.file.try_clone().unwrap();
+        assert!(matches!(DirLock::take(dir.path()), Err(StorageError::Locked { .. })));
+        drop(lock);
+        DirLock::take(dir.path()).unwrap();
     }
 }
