@@ -57,8 +57,8 @@ mod tests {
 
     #[test]
     fn the_units_agree_with_each_other() {
-        let (ms, us) = (monotonic_ms(), monotonic_us());
-        assert!(us / 1000 - ms < 1000, "{ms} ms and {us} us");
+        let (before_ms, us, after_ms) = (monotonic_ms(), monotonic_us(), monotonic_ms());
+        assert!((before_ms..=after_ms).contains(&(us / 1000)), "{before_ms} ms, {us} us, {after_ms} ms");
         let unix_ms = unix_ms();
         assert!(unix_ms > 1_700_000_000_000, "the calendar reads {unix_ms}, before this was written");
     }

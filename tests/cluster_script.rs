@@ -33,7 +33,7 @@ struct Bystander(Child);
 impl Bystander {
     fn new(name: &[&str]) -> Self {
         // `exec -a` gives a sleeping process any command line.
-        let command = format!("exec -a '{}' sleep 60", name.join(" "));
+        let command = format!("exec -a '{}' sleep 600", name.join(" "));
         Bystander(Command::new("bash").args(["-c", &command]).spawn().unwrap())
     }
 

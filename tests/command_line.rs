@@ -104,8 +104,11 @@ fn a_node_without_file_descriptors_for_clients_does_not_start() {
     let node =
         command(dir.path(), "start --id 1 --set http.listen=127.0.0.1:0 --set peer.listen=127.0.0.1:0");
     let args = node.get_args().map(|arg| arg.to_str().unwrap()).collect::<Vec<_>>().join(" ");
-    let line = format!("ulimit -n 512; exec timeout 20 {} {args}", node.get_program().to_str().unwrap());
+    let line = format!("ulimit -n 512; exec timeout 60 {} {args}", node.get_program().to_str().unwrap());
     let mut limited = Command::new("sh");
+    for (name, _) in node.get_envs() {
+        limited.env_remove(name);
+    }
     limited.args(["-c", &line]).current_dir(dir.path()).stdin(Stdio::null());
     let output = limited.output().unwrap();
     let error = String::from_utf8(output.stderr).unwrap();

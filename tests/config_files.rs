@@ -19,6 +19,19 @@ fn read(files: &[&str]) -> Settings {
     Settings::read(&Sources { files, ..Sources::default() }).unwrap()
 }
 
+/// Text of `cluster.toml`, without the upstreams that a user has appended as the README says.
+fn cluster_toml() -> String {
+    let text = std::fs::read_to_string(shipped("cluster.toml")).unwrap();
+    text.split("\n[[upstream]]").next().unwrap().to_owned()
+}
+
+/// Configuration of node 1 from a file with this text.
+fn load(text: &str) -> Config {
+    let file = tempfile::NamedTempFile::new().unwrap();
+    std::fs::write(&file, text).unwrap();
+    Config::load(1, &Sources { files: vec![file.path().to_owned()], ..Sources::default() }).unwrap()
+}
+
 #[track_caller]
 fn is_rendered(name: &str, rendered: &str) {
     let path = PathBuf::from(env!("CARGO_MANIFEST_DIR")).join(name);
@@ -42,9 +55,9 @@ fn the_page_of_the_metrics_is_the_table_of_figures() {
 
 #[test]
 fn the_shipped_files_change_no_default() {
-    let shipped = Config::check(1, read(&["cluster.toml", "runtime.toml"])).unwrap();
-    let default = Config::check(1, read(&[])).unwrap();
-    assert_eq!(format!("{:#?}", shipped.sections), format!("{:#?}", default.sections));
+    for text in [cluster_toml(), std::fs::read_to_string(shipped("runtime.toml")).unwrap()] {
+        assert_eq!(format!("{:#?}", load(&text).sections), format!("{:#?}", load("").sections));
+    }
 }
 
 #[test]
@@ -72,13 +85,10 @@ fn bench_toml_is_valid_and_changes_each_key_it_names() {
 
 #[test]
 fn cluster_toml_is_valid_with_every_example_uncommented() {
-    let text = std::fs::read_to_string(shipped("cluster.toml")).unwrap();
+    let text = cluster_toml();
     let is_example = |line: &&str| line.starts_with("[[") || line.contains(" = ");
     let lines = text.lines().map(|line| line.strip_prefix("# ").filter(is_example).unwrap_or(line));
-    let folder = tempfile::tempdir().unwrap();
-    let path = folder.path().join("uncommented.toml");
-    std::fs::write(&path, lines.collect::<Vec<_>>().join("\n")).unwrap();
-    let config = Config::load(1, &Sources { files: vec![path], ..Sources::default() }).unwrap();
+    let config = load(&lines.collect::<Vec<_>>().join("\n"));
     let upstreams = config.sections.upstream.iter().map(|one| (one.command.is_some(), one.url.is_some()));
     assert_eq!(upstreams.collect::<Vec<_>>(), [(true, false), (false, true)]);
     assert_eq!((config.nodes.len(), config.sections.limits.enabled), (3, true));

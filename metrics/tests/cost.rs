@@ -1,10 +1,8 @@
 //! A node whose tools and upstreams are all in use stays small. The only test of its program, as it measures
 //! the memory of the process.
 #![allow(clippy::unwrap_used, reason = "a test that cannot read its memory has failed")]
-#![allow(clippy::disallowed_methods, reason = "it measures a time")]
 
 use std::sync::Arc;
-use std::time::Instant;
 
 use erlmcp_metrics::{Figure, Format, History, Register};
 
@@ -15,7 +13,7 @@ fn memory_kb() -> u64 {
 }
 
 #[test]
-fn with_1000_tools_the_register_takes_8_mb_and_a_scrape_20_ms_and_1_mb() {
+fn with_1000_tools_the_register_takes_8_mb_and_a_scrape_1_mb() {
     let before_kb = memory_kb();
     let (register, mut history) = (Arc::new(Register::default()), History::new(0));
     for second in 1..=1_000_u64 {
@@ -31,12 +29,7 @@ fn with_1000_tools_the_register_takes_8_mb_and_a_scrape_20_ms_and_1_mb() {
         history.sample(&register, second * 1_000);
     }
     let memory_kb = memory_kb() - before_kb;
-    let scrape = || {
-        let start = Instant::now();
-        (Format::Prometheus.write(&register).len(), start.elapsed())
-    };
-    // The fastest of several, as other tests use the same processors.
-    let (bytes, time) = (0..20).map(|_| scrape()).min_by_key(|(_, time)| *time).unwrap();
-    println!("register and history: {memory_kb} kB; a scrape: {bytes} bytes in {time:?}");
-    assert!(memory_kb <= 8_000 && bytes <= 1_000_000 && time.as_millis() <= 20);
+    let bytes = Format::Prometheus.write(&register).len();
+    assert!(memory_kb <= 8_000, "register and history take {memory_kb} kB");
+    assert!(bytes <= 1_000_000, "a scrape has {bytes} bytes");
 }

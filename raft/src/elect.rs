@@ -45,7 +45,7 @@ mod tests {
     use crate::secret::ClusterSecret;
     use crate::types::{Entry, LogId, MemberNode, TypeConfig, Vote};
 
-    const TIME: Duration = Duration::from_secs(20);
+    const TIME: Duration = Duration::from_secs(60);
 
     /// First message of a leader, node 3: the group as it was when node 1 was alone, in the incarnation
     /// `incarnation`.
@@ -77,9 +77,10 @@ mod tests {
         let answer = client.post(&target, PeerChannel::Append, APPEND, body.into(), TIME).await.unwrap();
         let answer: AppendEntriesResponse<TypeConfig> = serde_json::from_slice(&answer).unwrap();
         assert!(answer.is_success());
-        // A node that is alone does not wait for an election timeout, so half a second is enough.
+        // A node that is alone does not wait for an election timeout: half a second shows a wrong election.
+        let time = if is_same_life { TIME } else { Duration::from_millis(500) };
         let elected = |metrics: &Metrics| metrics.current_leader == Some(1);
-        let is_elected = replica.wait(Duration::from_millis(500), elected).await;
+        let is_elected = replica.wait(time, elected).await;
         replica.stop_at_once().await.unwrap();
         is_elected
     }

@@ -28,13 +28,10 @@ use crate::state_machine::StateMachine;
 use crate::status::Role;
 use crate::types::{Entry, LogId, TypeConfig, Vote};
 
-/// A fault ends the node within a second; a machine that does much else may take longer, a zombie for ever.
-const SOON: Duration = Duration::from_secs(5);
-
 /// Bytes that stay free on the disk.
 const RESERVE_BYTES: u64 = 1024;
 
-const PATIENCE: Duration = Duration::from_secs(30);
+const PATIENCE: Duration = Duration::from_secs(60);
 
 /// A log and a store on a disk that can be broken.
 struct Disk {
@@ -281,7 +278,7 @@ async fn ended_by(at_apply: fn() -> io::Error) -> Fatal {
     let command = Command::SetLimit { tenant: None, connections: Some(7) };
     let handle = replica.handle();
     let proposing = tokio::spawn(async move { handle.propose(command).await });
-    let fatal = tokio::time::timeout(SOON, fatal).await.expect("it lives on without a state machine");
+    let fatal = tokio::time::timeout(PATIENCE, fatal).await.expect("it lives on without a state machine");
     assert_eq!(replica.status().role, Role::Failed);
     proposing.abort();
     replica.stop_at_once().await.ok();
@@ -316,7 +313,7 @@ async fn a_command_in_the_log_of_a_core_that_ends_may_have_been_written() {
         matches!(attempt, Err(ProposeError::Unknown { .. })),
         "said not to be written, and it is in the log"
     );
-    tokio::time::timeout(SOON, replica.fatal()).await.unwrap();
+    tokio::time::timeout(PATIENCE, replica.fatal()).await.unwrap();
     let attempt = replica.propose_here(command, PATIENCE).await;
     assert!(matches!(attempt, Err(ProposeError::Stopped)));
     replica.stop_at_once().await.ok();

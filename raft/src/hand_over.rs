@@ -10,6 +10,7 @@ use std::time::Duration;
 
 use erlmcp_storage::StoreHealth;
 
+use crate::clock::millis;
 use crate::core::Core;
 use crate::reconciler::silent_for;
 
@@ -22,10 +23,6 @@ const ATTEMPT_TIME: Duration = Duration::from_secs(2);
 /// Pause between two attempts, and the shortest time in office: if all disks are slow, the leadership must
 /// not go round.
 const PAUSE_MS: u64 = 10_000;
-
-/// Time without any request from the others after which they cannot reach this node. Each of them sends one a
-/// second.
-const UNHEARD_MS: u64 = 4_000;
 
 /// Why this node should not lead.
 #[derive(Debug, PartialEq, Eq)]
@@ -98,6 +95,6 @@ impl Core {
             .any(|node| silent_for(&metrics, *node).is_some_and(|silent| silent < self.timing.silence()));
         // A request may have come after `now_ms` was read.
         let unheard_ms = now_ms.saturating_sub(self.links().asked_ms().unwrap_or(0));
-        (is_answered && led_ms.min(unheard_ms) >= UNHEARD_MS).then_some(Obstacle::Unheard)
+        (is_answered && led_ms.min(unheard_ms) >= millis(self.timing.unheard)).then_some(Obstacle::Unheard)
     }
 }

@@ -41,9 +41,6 @@ use crate::types::MemberNode;
 use crate::view::View;
 use crate::{elect, hand_over, join, raft_routes, reconciler, renewals, shares};
 
-/// Time for attempts to hand over the leadership at the stop.
-const HAND_OVER_TIME: Duration = Duration::from_secs(2);
-
 /// Time for the core to stop.
 const CORE_TIME: Duration = Duration::from_secs(10);
 
@@ -224,7 +221,7 @@ impl Replica {
                     () = self.core.nobody_answers() => Err(AdminError::NoSuccessor),
                 }
             };
-            match tokio::time::timeout(HAND_OVER_TIME, handing).await {
+            match tokio::time::timeout(self.core.timing.hand_over, handing).await {
                 // Another node may send a command here before it knows the new leader. An answer refuses it
                 // for certain; after a connection that just closed, the sender could not tell whether the
                 // command was written.

@@ -26,6 +26,10 @@ pub struct Timing {
     pub propose: Duration,
     /// The longest wait for an operator's request to be carried out.
     pub operate: Duration,
+    /// The longest wait of a leader that stops for its successor.
+    pub hand_over: Duration,
+    /// Time without any request from the others after which they cannot reach the leader, and it hands over.
+    pub unheard: Duration,
     /// The longest pause between two attempts to join.
     pub join_pause: Duration,
     /// Time for which a learner must be healthy before it may vote; it need not wait while the cluster forms.
@@ -91,7 +95,7 @@ mod tests {
     #[test]
     fn fitting_times_are_accepted_and_a_heartbeat_slower_than_an_election_is_not() {
         assert!(timing().config("c").is_ok());
-        let slow = Timing { heartbeat: Duration::from_secs(2), ..timing() };
+        let slow = Timing { heartbeat: Duration::from_secs(4), ..timing() };
         assert!(matches!(slow.config("c"), Err(RaftError::Settings(_))));
     }
 
@@ -99,7 +103,7 @@ mod tests {
     fn a_returning_node_raises_no_term_and_a_leader_without_a_quorum_gives_up() {
         let config = timing().config("c").unwrap();
         assert_eq!(config.enable_pre_vote, Some(true));
-        assert_eq!(config.quorum_loss_probe_interval, Some(1_600));
+        assert_eq!(config.quorum_loss_probe_interval, Some(6_000));
         assert!(!config.enable_elect, "no election before the log names this incarnation");
         assert_eq!(config.enable_leader_restore, Some(false));
     }

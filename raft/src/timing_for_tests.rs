@@ -8,14 +8,19 @@ use super::Timing;
 /// All times and thresholds.
 pub(crate) fn timing() -> Timing {
     Timing {
-        heartbeat: Duration::from_millis(150),
-        election_min: Duration::from_millis(450),
-        election_max: Duration::from_millis(800),
-        propose: Duration::from_secs(5),
-        operate: Duration::from_secs(15),
+        // Also the time limit for the response to a heartbeat.
+        heartbeat: Duration::from_millis(600),
+        // A leader keeps its office through a stall of some seconds.
+        election_min: Duration::from_secs(2),
+        election_max: Duration::from_secs(3),
+        propose: Duration::from_secs(60),
+        operate: Duration::from_secs(60),
+        hand_over: Duration::from_secs(60),
+        // Replicas without a node around them exchange no metrics, so their leader gets no regular requests.
+        unheard: Duration::from_secs(3_600),
         join_pause: Duration::from_secs(1),
         promote_after: Duration::from_secs(5),
-        replace_after: Duration::from_secs(30),
+        replace_after: Duration::from_secs(3_600),
         reconcile: Duration::from_millis(250),
         lag_max: 250,
         snapshot_entries: 5_000,

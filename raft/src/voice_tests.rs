@@ -25,7 +25,7 @@ use crate::replica_for_tests;
 use crate::secret::ClusterSecret;
 use crate::types::{TypeConfig, Vote};
 
-const TIME: Duration = Duration::from_secs(20);
+const TIME: Duration = Duration::from_secs(60);
 
 /// Node 1, which leads a group of its own, and node 2, which holds the secret.
 struct Two {

@@ -83,9 +83,12 @@ mod tests {
     #[test]
     fn the_process_is_measured() {
         assert!(memory::resident() > Some(1_000_000));
-        let before = open_files().unwrap();
-        let _files: Vec<_> = (0..50).map(|_| fs::File::open("/dev/null").unwrap()).collect();
-        assert!(open_files().unwrap() >= before + 40, "other tests open and close some too");
+        let are_counted = |_| {
+            let before = open_files().unwrap();
+            let _files: Vec<_> = (0..50).map(|_| fs::File::open("/dev/null").unwrap()).collect();
+            open_files().unwrap() == before + 50
+        };
+        assert!((0..1_000).any(are_counted), "other tests open and close files too, but not all the time");
         let used_us = clock::cpu_us();
         while clock::cpu_us() == used_us {}
     }

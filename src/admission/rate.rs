@@ -278,6 +278,7 @@ impl ClientRates {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::clock::monotonic_ms;
     use crate::mcp::parse;
 
     fn rates(change: impl FnOnce(&mut ServiceConfig)) -> ClientRates {
@@ -298,17 +299,23 @@ mod tests {
         (0..300).filter(|_| rates.check(&user, address, message).is_ok()).count()
     }
 
+    /// Most messages that a rate of `a_second` has earned since `start_ms`. The limiter reads the real clock.
+    fn earned(start_ms: u64, a_second: u64) -> usize {
+        usize::try_from((monotonic_ms() - start_ms + 1) * a_second / 1_000 + 1).unwrap()
+    }
+
     #[test]
     fn each_client_has_its_own_rate_and_loopback_none() {
         let ping = parse(r#"{"jsonrpc":"2.0","id":1,"method":"ping"}"#).unwrap();
-        let rates = rates(|_| {});
-        // A few more are let through while the loop runs.
+        let (rates, start_ms) = (rates(|_| {}), monotonic_ms());
         for (user, address) in [(ANONYMOUS, "10.0.0.1"), (ANONYMOUS, "10.0.0.2"), ("ada", "10.0.0.1")] {
             let passed = let_through(&rates, user, address, &ping);
-            assert!((200..250).contains(&passed), "{user} at {address}: {passed}");
+            assert!((200..=200 + earned(start_ms, 100)).contains(&passed), "{user} at {address}: {passed}");
         }
-        assert_eq!(let_through(&rates, "ada", "10.0.0.3", &ping) / 50, 0, "a user is one client anywhere");
-        let refused = rates.check(&Arc::from("ada"), "10.0.0.1".parse().unwrap(), &ping).unwrap_err();
+        let passed = let_through(&rates, "ada", "10.0.0.3", &ping);
+        assert!(passed <= earned(start_ms, 100), "a user is one client anywhere: {passed}");
+        let (ada, address) = (Arc::from("ada"), "10.0.0.1".parse().unwrap());
+        let refused = (0..10_000).find_map(|_| rates.check(&ada, address, &ping).err()).unwrap();
         assert!(refused.key == "limits.messages_per_second" && refused.retry_after_ms <= 11, "{refused:?}");
         assert!(ClientRates::new(&ServiceConfig::default()).is_none(), "they are off by default");
         let mut config = ServiceConfig::default();
@@ -323,11 +330,12 @@ mod tests {
     fn tools_have_rates_by_name_or_by_the_start_of_their_names() {
         let rates = rates(|config| config.limits.tools = vec!["search=1".into(), "github__*=2".into()]);
         // A client each, because they share the rate of all tools.
-        for (address, tool, most) in
-            [("10.0.0.1", "search", 2), ("10.0.0.2", "github__list", 4), ("10.0.0.3", "searches", 100)]
+        for (address, tool, a_second) in
+            [("10.0.0.1", "search", 1), ("10.0.0.2", "github__list", 2), ("10.0.0.3", "searches", 50)]
         {
+            let (start_ms, burst) = (monotonic_ms(), usize::try_from(2 * a_second).unwrap());
             let passed = let_through(&rates, ANONYMOUS, address, &call(tool));
-            assert!((most..=most + 10).contains(&passed), "{tool}: {passed}");
+            assert!((burst..=burst + earned(start_ms, a_second)).contains(&passed), "{tool}: {passed}");
         }
     }
 
@@ -341,8 +349,8 @@ mod tests {
         assert!((CLIENTS_MAX..CLIENTS_MAX * 2).contains(&passed), "{passed}");
         assert_eq!(rates.messages.buckets.len(), CLIENTS_MAX);
         // One message is paid for after 10 ms.
-        let end_ms = crate::clock::monotonic_ms() + 10_000;
-        while !rates.messages.buckets.is_empty() && crate::clock::monotonic_ms() < end_ms {
+        let end_ms = monotonic_ms() + 60_000;
+        while !rates.messages.buckets.is_empty() && monotonic_ms() < end_ms {
             rates.messages.buckets.retain_recent();
         }
         assert!(rates.messages.buckets.is_empty());

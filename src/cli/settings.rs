@@ -21,7 +21,8 @@ pub(super) fn sources(args: &ConfigArgs, flags: &[(&str, &str, String)]) -> Sour
     }
     all.extend(flags.iter().map(|(flag, key, value)| ((*flag).into(), (*key).into(), value.clone())));
     all.extend(args.set.iter().map(|(key, value)| ("--set".into(), key.clone(), value.clone())));
-    let variables = std::env::vars_os().filter_map(|(name, value)| {
+    // Unit tests must not depend on the variables of the shell that runs them.
+    let variables = std::env::vars_os().filter(|_| !cfg!(test)).filter_map(|(name, value)| {
         let name = name
             .into_string()
             .ok()

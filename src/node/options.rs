@@ -30,6 +30,10 @@ const PROPOSE_TIMEOUT_MS: u64 = 5_000;
 /// The longest wait until an operator's action (drain, remove, transfer) is carried out. The command line
 /// waits longer (`ACTION_TIMEOUT`).
 const OPERATE_TIMEOUT_MS: u64 = 15_000;
+/// Time for attempts to hand over the leadership at the stop, in milliseconds.
+const HAND_OVER_MS: u64 = 2_000;
+/// Time without any request from the other nodes after which a leader hands over. Each sends one per second.
+const UNHEARD_MS: u64 = 4_000;
 /// Part of the memory for large answers that clients have not read.
 const ANSWERS_PART: u64 = 8;
 /// The longest pause between two attempts to join the cluster.
@@ -199,6 +203,8 @@ fn timing(config: &Config) -> Timing {
         election_max: ms(raft.election_max_ms),
         propose: ms(PROPOSE_TIMEOUT_MS),
         operate: ms(OPERATE_TIMEOUT_MS),
+        hand_over: ms(HAND_OVER_MS),
+        unheard: ms(UNHEARD_MS),
         join_pause: ms(JOIN_PAUSE_MS),
         reconcile: ms(RECONCILE_MS),
         promote_after: ms(PROMOTE_AFTER_MS),

@@ -10,6 +10,8 @@ use erlmcp::mcp::{
 use serde_json::json;
 use tokio::sync::{Notify, broadcast, watch};
 
+use crate::clock::TEST_TIMEOUT;
+
 const OFFERS: &str = r#"{"tools":{"listChanged":true},"prompts":{},
     "resources":{"subscribe":true,"listChanged":true},"logging":{},
     "extensions":{"io.modelcontextprotocol/tasks":{}}}"#;
@@ -274,12 +276,9 @@ pub fn call(id: u64, tool: &str, arguments: &serde_json::Value) -> String {
     request(id, "tools/call", &json!({ "name": tool, "arguments": arguments }))
 }
 
-/// Longest time that a test waits for anything.
-pub const TIMEOUTS: std::time::Duration = std::time::Duration::from_secs(30);
-
 /// Output of `work`, or the end of the test.
 pub async fn in_time<T>(what: &str, work: impl Future<Output = T>) -> T {
-    tokio::time::timeout(TIMEOUTS, work).await.unwrap_or_else(|_| panic!("{what}: not in time"))
+    tokio::time::timeout(TEST_TIMEOUT, work).await.unwrap_or_else(|_| panic!("{what}: not in time"))
 }
 
 /// Waits until `claim` holds.

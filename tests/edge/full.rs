@@ -5,13 +5,12 @@ use std::time::Duration;
 use erlmcp_metrics::Figure;
 use tokio::time::Instant;
 
+use crate::clock;
 use crate::server::{Server, initialize};
 use crate::wire::{Answer, Wire};
 
 /// Clients that are answered at the same time although the node is full.
 const REFUSED_MAX: usize = 256;
-/// Far below the second that a silent connection may take; a busy machine needs some of it.
-const SOON: Duration = Duration::from_millis(500);
 
 /// A node whose slots are all taken by the connections that come with it.
 async fn full() -> (Server, Vec<Wire>) {
@@ -43,11 +42,10 @@ async fn probes_and_orders_are_served_at_a_full_node_and_closed() {
         ("GET", "/readyz?x=1", "ready\n"),
         ("POST", "/cluster/echo", "{\"node\":1}"),
     ] {
-        let start = Instant::now();
-        let answer = ask(&server, method, path, if method == "POST" { body } else { "" }).await;
+        let sent = if method == "POST" { body } else { "" };
+        let answer = clock::stopped(ask(&server, method, path, sent)).await;
         assert_eq!((answer.status, answer.body.as_str()), (200, body), "{path}");
         assert_eq!(answer.header("connection"), Some("close"), "{path}");
-        assert!(start.elapsed() < SOON, "{path}: {:?}", start.elapsed());
     }
     assert_eq!(server.total(Figure::ConnectionsOpen), 3, "the operator was counted as a client");
     assert_eq!(idle[0].post(&[], &initialize("2025-11-25")).await.status, 200);
@@ -85,7 +83,7 @@ async fn a_silent_connection_at_a_full_node_is_refused_after_a_second() {
 async fn many_health_checks_at_the_same_time_are_all_answered() {
     let (server, _idle) = full().await;
     let probes = (0..REFUSED_MAX).map(|_| ask(&server, "GET", "/livez", ""));
-    for answer in futures_util::future::join_all(probes).await {
+    for answer in clock::stopped(futures_util::future::join_all(probes)).await {
         assert_eq!(answer.status, 200);
     }
 }

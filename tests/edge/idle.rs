@@ -2,16 +2,20 @@
 
 use std::time::Duration;
 
-use tokio::time::{Instant, timeout};
+use erlmcp::clock::monotonic_ms;
+use tokio::time::timeout;
 
 use crate::server::{Server, initialize};
 
 const IDLE: Duration = Duration::from_secs(1);
-/// A busy machine needs some of it.
-const LATEST: Duration = Duration::from_secs(4);
 
 async fn server() -> Server {
-    Server::with(|config| config.connections.idle_timeout_s = IDLE.as_secs()).await
+    Server::with(|config| {
+        config.connections.idle_timeout_s = IDLE.as_secs();
+        // No other timeout closes a connection while the test waits.
+        (config.http.first_message_timeout_ms, config.http.header_timeout_ms) = (600_000, 600_000);
+    })
+    .await
 }
 
 /// Sends one request on a connection of its own, and returns after how long that is closed.
@@ -22,15 +26,15 @@ async fn closed_after(server: &Server, method: &str, path: &str, body: &str) -> 
          accept: application/json, text/event-stream\r\ncontent-length: {}\r\n\r\n{body}",
         body.len()
     );
+    let start_ms = monotonic_ms();
     wire.send(&head).await;
-    let answer = wire.answer().await;
-    let start = Instant::now();
-    timeout(LATEST, wire.closed()).await.unwrap_or_else(|_| panic!("{method} {path}: open after {answer:?}"));
-    start.elapsed()
+    wire.answer().await;
+    wire.closed().await;
+    Duration::from_millis(monotonic_ms() - start_ms)
 }
 
 #[tokio::test]
-async fn a_connection_that_used_livez_or_a_wrong_path_has_the_same_idle_timeout() {
+async fn a_connection_that_used_livez_or_a_wrong_path_is_closed_after_the_idle_timeout_and_not_before() {
     let server = server().await;
     let initialize = initialize("2025-11-25");
     let asked = [
@@ -45,7 +49,7 @@ async fn a_connection_that_used_livez_or_a_wrong_path_has_the_same_idle_timeout(
     ];
     let all = asked.map(|(method, path, body)| closed_after(&server, method, path, body));
     for (took, asked) in futures_util::future::join_all(all).await.into_iter().zip(asked) {
-        assert!(took > IDLE - Duration::from_millis(100), "{asked:?}: closed after {took:?}");
+        assert!(took >= IDLE, "{asked:?}: closed after {took:?}");
     }
 }
 

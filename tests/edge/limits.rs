@@ -88,7 +88,7 @@ async fn a_client_that_never_finishes_its_body_gets_an_error_and_is_disconnected
 }
 
 #[tokio::test]
-async fn an_idle_connection_stays_for_its_time_and_no_longer() {
+async fn an_idle_connection_outlasts_the_header_timeout_and_is_closed_later() {
     let server = Server::with(|config| {
         (config.http.first_message_timeout_ms, config.http.header_timeout_ms) = (100, 100);
         config.connections.idle_timeout_s = 1;

@@ -9,7 +9,8 @@ static ALLOCATOR: tikv_jemallocator::Jemalloc = tikv_jemallocator::Jemalloc;
 
 mod batches;
 mod bounds;
-mod cost;
+#[path = "../common/clock.rs"]
+mod clock;
 mod draining;
 mod fake;
 mod forms;
@@ -18,6 +19,8 @@ mod idle;
 mod legacy;
 mod limits;
 mod modern;
+#[path = "../common/open_files.rs"]
+mod open_files;
 mod parked;
 mod proxies;
 mod rates;

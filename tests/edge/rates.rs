@@ -3,6 +3,7 @@
 use erlmcp_metrics::Figure;
 use serde_json::json;
 
+use crate::fake::in_time;
 use crate::modern::{ask, tool};
 use crate::server::Server;
 
@@ -10,26 +11,38 @@ use crate::server::Server;
 async fn a_client_that_sends_too_fast_gets_an_error_for_each_message_and_keeps_its_session() {
     let server = Server::with(|config| {
         (config.limits.enabled, config.limits.exempt) = (true, Vec::new());
-        config.limits.messages_per_second = 5;
+        config.limits.messages_per_second = 1;
     })
     .await;
     let (session, mut wire) = (server.session().await, server.wire().await);
     let ping = |id: u32| json!({ "jsonrpc": "2.0", "id": id, "method": "ping" }).to_string();
     let mut refused = 0;
-    for id in 0..30 {
+    // The rate is in real time: the slower the machine, the more messages are let through in between.
+    for id in 0..1_000 {
         let answer = wire.legacy(&session, &ping(id)).await;
         assert_eq!((answer.status, &answer.json()["id"]), (200, &json!(id)));
         if answer.json()["error"].is_object() {
             let error = &answer.json()["error"];
             assert_eq!(error["code"], 42_906);
             assert!(error["message"].as_str().unwrap().contains("limits.messages_per_second"), "{error}");
-            assert!((1..=201).contains(&error["data"]["retryAfterMs"].as_u64().unwrap()), "{error}");
+            assert!((1..=1_001).contains(&error["data"]["retryAfterMs"].as_u64().unwrap()), "{error}");
             refused += 1;
         }
+        if refused == 10 {
+            break;
+        }
     }
-    assert!(refused >= 10, "{refused}");
+    assert_eq!(refused, 10);
     // Without a session, the HTTP status is 429 as well.
-    let answer = ask(&mut wire, "tools/call", tool("echo", json!({}))).await;
+    let first_refusal = async {
+        loop {
+            let answer = ask(&mut wire, "tools/call", tool("echo", json!({}))).await;
+            if answer.json()["error"].is_object() {
+                return answer;
+            }
+        }
+    };
+    let answer = in_time("a refusal", first_refusal).await;
     assert_eq!(answer.fault(), (429, 42_906));
     assert!(answer.header("retry-after").is_some());
     assert_eq!(server.recorder.figures().by_label(Figure::MessagesRefused)["too_fast"], refused + 1);

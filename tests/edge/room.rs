@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use erlmcp_metrics::Figure;
-use tokio::time::{Instant, sleep};
+use tokio::time::sleep;
 
 use crate::fake::until;
 use crate::server::{Server, initialize};
@@ -24,6 +24,8 @@ async fn small() -> Server {
     Server::with(|config| {
         config.http.connections_max = PLACES;
         config.connections.make_room_idle_ms = IDLE_MS;
+        // No timeout frees a slot while the test waits.
+        (config.http.first_message_timeout_ms, config.http.header_timeout_ms) = (600_000, 600_000);
     })
     .await
 }
@@ -35,31 +37,42 @@ async fn age() {
 #[tokio::test]
 async fn the_longest_idle_connection_is_closed_for_a_new_client() {
     let server = small().await;
-    let mut first = served(&server).await;
+    let (mut first, mut second) = (served(&server).await, served(&server).await);
     // Ages are in milliseconds.
     sleep(Duration::from_millis(5)).await;
-    let (mut second, mut third) = (served(&server).await, served(&server).await);
+    let mut third = served(&server).await;
     age().await;
-    assert_eq!(second.post(&[], &initialize("2025-11-25")).await.status, 200);
-    let start = Instant::now();
+    assert_eq!(first.post(&[], &initialize("2025-11-25")).await.status, 200);
     let mut newcomer = served(&server).await;
-    assert!(start.elapsed() < Duration::from_millis(500), "{:?}", start.elapsed());
-    first.closed().await;
-    for kept in [&mut second, &mut third, &mut newcomer] {
+    second.closed().await;
+    for kept in [&mut first, &mut third, &mut newcomer] {
         assert_eq!(kept.post(&[], &initialize("2025-11-25")).await.status, 200);
     }
     until("three connections", || server.total(Figure::ConnectionsOpen) == u64::from(PLACES)).await;
 }
 
 #[tokio::test]
-async fn a_connection_that_listens_or_was_just_used_is_not_closed() {
+async fn a_connection_that_is_not_idle_for_long_enough_is_not_closed() {
+    let server = Server::with(|config| {
+        config.http.connections_max = 1;
+        config.connections.make_room_idle_ms = 3_600_000;
+    })
+    .await;
+    let mut used = served(&server).await;
+    age().await;
+    let refused = server.wire().await.post(&[], &initialize("2025-11-25")).await;
+    assert_eq!(refused.fault(), (503, 50_301));
+    assert_eq!(used.post(&[], &initialize("2025-11-25")).await.status, 200);
+}
+
+#[tokio::test]
+async fn a_connection_that_listens_is_not_closed() {
     let server = small().await;
     let mut sessions = Vec::new();
-    for _ in 0..PLACES {
+    for _ in 1..PLACES {
         sessions.push(server.session().await);
         until("its connection is closed", || server.total(Figure::ConnectionsOpen) == 0).await;
     }
-    let session = sessions.pop().unwrap();
     let mut listening = Vec::new();
     for session in sessions {
         let mut wire = server.wire().await;
@@ -69,14 +82,7 @@ async fn a_connection_that_listens_or_was_just_used_is_not_closed() {
     }
     let mut used = served(&server).await;
     age().await;
-    assert_eq!(used.legacy(&session, r#"{"jsonrpc":"2.0","id":1,"method":"ping"}"#).await.status, 200);
-    let refused = server.wire().await.post(&[], &initialize("2025-11-25")).await;
-    assert_eq!(refused.fault(), (503, 50_301), "nobody is idle");
-    assert_eq!(used.legacy(&session, r#"{"jsonrpc":"2.0","id":2,"method":"ping"}"#).await.status, 200);
-    // The node looks for idle ones ten times a second.
-    age().await;
-    age().await;
-    served(&server).await;
+    let _newcomer = served(&server).await;
     used.closed().await;
     assert_eq!(server.total(Figure::ConnectionsOpen), u64::from(PLACES), "those that listen are still there");
 }

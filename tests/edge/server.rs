@@ -21,8 +21,9 @@ use tokio_util::sync::CancellationToken;
 
 use crate::fake::Fake;
 use crate::wire::Wire;
+use crate::{clock, open_files};
 
-/// One edge on its own port; it stops when it is dropped.
+/// One edge on its own port; it stops when it is dropped. Its timers run on the [`clock::steady`] clock.
 pub struct Server {
     pub address: SocketAddr,
     pub tcp: SocketAddr,
@@ -70,13 +71,17 @@ impl Server {
         listeners_max: usize,
         ending: Ending,
     ) -> Server {
+        clock::steady();
+        open_files::raise_limit();
         let mut config = ServiceConfig::default();
+        // Idle time is real time.
+        config.connections.make_room_idle_ms = 3_600_000;
         config.http.allowed_hosts = vec!["mcp.example.com".to_owned()];
         config.http.allowed_origins = vec!["https://app.example.com".to_owned()];
         change(&mut config);
         let config = Arc::new(config);
-        let socket = net::bind("127.0.0.1:0".parse().unwrap(), 64, 0).unwrap();
-        let tcp_socket = net::bind("127.0.0.1:0".parse().unwrap(), 64, 0).unwrap();
+        let socket = net::bind("127.0.0.1:0".parse().unwrap(), 1024, 0).unwrap();
+        let tcp_socket = net::bind("127.0.0.1:0".parse().unwrap(), 1024, 0).unwrap();
         let (address, tcp) = (socket.local_addr().unwrap(), tcp_socket.local_addr().unwrap());
         let fake = Fake::new();
         let stop = ending.drain.clone();

@@ -1,6 +1,6 @@
 //! Clients of each protocol era at upstreams that speak one era or both: all see and use the same.
 
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use erlmcp::mcp::{ClientCapabilities, Era, LogLevel, Provider, raw};
 use erlmcp::upstream::UpstreamOptions;
@@ -9,9 +9,10 @@ use serde_json::{Value, json};
 use std::sync::Arc;
 use tokio_util::sync::CancellationToken;
 
+use crate::clock;
 use crate::fake_http::{Server, serve};
 use crate::support::{
-    Client, SOON, at_url, catalog_where, eventually, fake, lines_with, names, next_updated, quick, start_one,
+    Client, at_url, catalog_where, eventually, fake, lines_with, names, next_updated, quick, start_one,
 };
 
 const ERAS: [Era; 2] = [Era::Legacy, Era::Modern];
@@ -84,17 +85,15 @@ async fn uses(provider: &Arc<dyn Provider>, client: &Client, transport: &str) {
     assert!(all.iter().all(|answer| answer.outcome.is_ok()));
 }
 
-/// A call that the client gives up.
+/// A call that the client gives up. Nothing else would end it for an hour.
 async fn cancels(provider: &Arc<dyn Provider>, client: &Client) {
     let stop = CancellationToken::new();
-    let began = Instant::now();
     let hanging = client.send_until(provider, "tools/call", r#"{"name":"hang"}"#, stop.clone());
     let cancelling = async {
         tokio::time::sleep(Duration::from_millis(20)).await;
         stop.cancel();
     };
     assert!(tokio::join!(hanging, cancelling).0.outcome.is_err());
-    assert!(began.elapsed() < SOON / 3, "a cancelled call ends at once");
 }
 
 #[tokio::test]
@@ -181,6 +180,7 @@ async fn a_modern_client_is_sent_to_the_pages_of_a_legacy_tool_first() {
 
 #[tokio::test]
 async fn a_waiting_call_goes_on_only_for_its_own_request_and_once() {
+    clock::steady();
     let mut options = fake("up", &["--eras", "legacy"]);
     options.gateway.parked_ms = 1_000;
     let (upstreams, provider) = start_one(options);

@@ -74,8 +74,10 @@ pub async fn serve(eras: &'static str) -> Server {
 }
 
 pub async fn serve_at(eras: &'static str, port: u16) -> Server {
-    let listener = tokio::net::TcpListener::bind(("127.0.0.1", port)).await.unwrap();
-    let port = listener.local_addr().unwrap().port();
+    let listener = crate::loopback::listen(port);
+    listener.set_nonblocking(true).unwrap();
+    let listener = tokio::net::TcpListener::from_std(listener).unwrap();
+    let address = listener.local_addr().unwrap();
     let mut tools = vec!["echo".to_owned()];
     if eras.contains("tasks") {
         tools.push("work".to_owned());
@@ -83,7 +85,7 @@ pub async fn serve_at(eras: &'static str, port: u16) -> Server {
     let fake = Arc::new(Fake { eras, tools: Mutex::new(tools), ..Fake::default() });
     let app = Router::new().fallback(handle).with_state(fake.clone());
     let task = tokio::spawn(async move { axum::serve(listener, app).await.unwrap() });
-    Server { fake, url: format!("http://127.0.0.1:{port}/mcp"), port, task }
+    Server { fake, url: format!("http://{address}/mcp"), port: address.port(), task }
 }
 
 impl Fake {

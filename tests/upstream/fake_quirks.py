@@ -18,13 +18,12 @@ def result_of(request):
         lists_offered = {"tools": {}} | ({"prompts": {}, "resources": {}} if quirk == "bad-lists" else {})
         lists_offered = [] if quirk == "php" else lists_offered
         return {"protocolVersion": "2025-03-26", "capabilities": lists_offered, "serverInfo": {"name": "q", "version": "1"}}
-    if method == "tools/call" and "work_s" in request["params"].get("arguments", {}):
+    if method == "tools/call" and "work_until" in request["params"].get("arguments", {}):
         # One thing at a time; whatever else comes waits in its standard input.
-        end = time.monotonic() + request["params"]["arguments"]["work_s"]
-        while time.monotonic() < end:
+        while not os.path.exists(request["params"]["arguments"]["work_until"]):
             params = {"progressToken": request["params"]["_meta"]["progressToken"], "progress": time.monotonic()}
             print(json.dumps({"jsonrpc": "2.0", "method": "notifications/progress", "params": params}), flush=True)
-            time.sleep(0.05)
+            time.sleep(0.01)
     if method == "tools/list":
         lists += 1
         if quirk == "late-list" and lists == 1:

@@ -18,10 +18,12 @@ use serde_json::{Value, json};
 use tokio::task::JoinHandle;
 use tokio_util::sync::{CancellationToken, DropGuard};
 
+use crate::clock;
 use crate::fake_http::{serve, serve_at};
 use crate::quirky::{GONE, at, quirky, with_quirk};
 use crate::support::{
-    Client, at_url, catalog_where, eventually, fake, names, quick, script, signal, start, start_one,
+    Client, SOON, at_url, catalog_where, eventually, fake, has_run_alone, names, quick, script, signal,
+    start, start_one,
 };
 
 #[tokio::test]
@@ -30,16 +32,32 @@ async fn a_busy_server_that_reports_progress_is_not_ended() {
     options.upstream.timeout_ms = 300;
     let (upstreams, provider) = start_one(options);
     let (alice, bob) = (Client::legacy(), Client::legacy());
-    bob.call(&provider, "echo", "{}").await.result();
-    let params = r#"{"name":"echo","arguments":{"work_s":3},"_meta":{"progressToken":1}}"#;
+    clock::stopped(bob.call(&provider, "echo", "{}")).await.result();
+    let folder = tempfile::tempdir().unwrap();
+    let done = folder.path().join("done");
+    let params = json!({"name": "echo", "arguments": {"work_until": done}, "_meta": {"progressToken": 1}});
+    let request = alice.request("tools/call", &params.to_string());
+    let (responder, mut progress) = Responder::new(None, CancellationToken::new());
+    let working = async {
+        provider.serve(&request, &alice.caller, &responder).await.unwrap();
+        drop(responder);
+    };
+    // Time passes only when the server reports, so it is never silent for long, however slow it is.
+    let reading = async {
+        while progress.recv().await.is_some() {
+            while progress.try_recv().is_some() {}
+            tokio::time::advance(Duration::from_millis(50)).await;
+        }
+    };
     let others = async {
-        for _ in 0..4 {
+        // The third causes a ping, which times out before the fifth does.
+        for _ in 0..5 {
             let late = bob.call(&provider, "echo", "{}").await;
             assert!(late.fault().message.contains("no answer within 300 ms"), "{late:?}");
         }
+        std::fs::write(&done, "").unwrap();
     };
-    let (worked, ()) = tokio::join!(alice.send(&provider, "tools/call", params), others);
-    worked.result();
+    clock::stopped(async { tokio::join!(working, reading, others) }).await;
     assert_eq!(upstreams.health()[0].restarts, 0);
     upstreams.stop().await;
 }
@@ -68,6 +86,7 @@ async fn the_tools_of_a_modern_upstream_stay_if_a_proxy_answers_for_it_while_it_
 
 #[tokio::test]
 async fn an_upstream_that_supports_the_newer_era_from_now_on_is_asked_in_it() {
+    clock::steady();
     let server = serve("legacy modern").await;
     // All that a first start asks.
     server.fake.discoveries_refused.store(4, Ordering::Relaxed);
@@ -113,17 +132,19 @@ async fn the_start_of_a_session_goes_on_when_the_call_that_caused_it_is_cancelle
 #[tokio::test]
 async fn a_list_that_fails_once_at_the_start_is_read_again() {
     let (upstreams, provider) = start_one(with_quirk("late-list"));
-    let catalog = catalog_where(&provider, Era::Legacy, |catalog| !catalog.tools.items.is_empty());
-    assert_eq!(names(&tokio::time::timeout(Duration::from_secs(9), catalog).await.unwrap()), ["echo"]);
+    let catalog = catalog_where(&provider, Era::Legacy, |catalog| !catalog.tools.items.is_empty()).await;
+    assert_eq!(names(&catalog), ["echo"]);
     eventually("it is ready", || upstreams.health()[0].state == HealthState::Ready).await;
     upstreams.stop().await;
 }
 
 #[tokio::test]
 async fn tools_can_be_used_though_other_lists_are_never_answered_or_broken() {
+    clock::steady();
     let (upstreams, provider) = start_one(with_quirk("bad-lists"));
     let called = async { Client::legacy().call(&provider, "echo", "{}").await.result() };
-    tokio::time::timeout(Duration::from_secs(9), called).await.expect("the call waits for the other lists");
+    // A list that is never answered takes 30 s.
+    tokio::time::timeout(Duration::from_secs(29), called).await.expect("the call waits for the other lists");
     eventually("it is ready", || upstreams.health()[0].state == HealthState::Ready).await;
     assert_eq!(names(&provider.catalog(Era::Legacy).borrow().clone()), ["echo"]);
     assert_eq!(upstreams.health()[0].restarts, 0);
@@ -179,14 +200,17 @@ async fn a_hung_child_is_found_by_a_ping_and_replaced() {
     options.stop_step_ms = 100;
     let (upstreams, provider) = start_one(options);
     let client = Client::legacy();
-    let pid = client.call(&provider, "pids", "{}").await.result()["pid"].as_u64().unwrap();
+    let pid = clock::stopped(client.call(&provider, "pids", "{}")).await.result()["pid"].as_u64().unwrap();
     signal(pid, rustix::process::Signal::STOP);
     for _ in 0..3 {
         assert!(client.call(&provider, "pids", "{}").await.fault().message.contains("no answer within"));
     }
     eventually("it is started again", || upstreams.health()[0].restarts >= 1).await;
     eventually("it is ready", || upstreams.health()[0].state == HealthState::Ready).await;
-    assert_ne!(client.call(&provider, "pids", "{}").await.result()["pid"].as_u64().unwrap(), pid);
+    assert_ne!(
+        clock::stopped(client.call(&provider, "pids", "{}")).await.result()["pid"].as_u64().unwrap(),
+        pid
+    );
     upstreams.stop().await;
 }
 
@@ -196,11 +220,19 @@ async fn a_slow_call_does_not_make_a_child_suspect_that_answers_others() {
     options.upstream.timeout_ms = 300;
     let (upstreams, provider) = start_one(options);
     let client = Client::legacy();
-    let pid = client.call(&provider, "pids", "{}").await.result()["pid"].clone();
-    for _ in 0..4 {
+    let pid = clock::stopped(client.call(&provider, "pids", "{}")).await.result()["pid"].clone();
+    let pings = async || {
+        let lines = client.call(&provider, "lines", "{}").await.result();
+        lines["lines"].to_string().matches("ping").count()
+    };
+    let before = clock::stopped(pings()).await;
+    for _ in 0..3 {
         client.call(&provider, "hang", "{}").await.fault();
     }
-    assert_eq!(client.call(&provider, "pids", "{}").await.result()["pid"], pid);
+    // The child has all the time that it needs to answer the ping.
+    clock::stopped(async { while pings().await == before {} }).await;
+    client.call(&provider, "hang", "{}").await.fault();
+    assert_eq!(clock::stopped(client.call(&provider, "pids", "{}")).await.result()["pid"], pid);
     assert_eq!(upstreams.health()[0].restarts, 0);
     upstreams.stop().await;
 }
@@ -256,7 +288,7 @@ async fn lists_and_calls_wait_for_an_upstream_that_starts_for_the_first_time() {
     let server = script("fake_stdio.py");
     slow.upstream.command = Some("sh".to_owned());
     slow.upstream.args = vec!["-c".to_owned(), format!("sleep 0.5; exec python3 {server}")];
-    let (upstreams, router, _stop) = routed(vec![slow, fake("quick", &[])], Duration::from_secs(30));
+    let (upstreams, router, _stop) = routed(vec![slow, fake("quick", &[])], SOON);
     assert!(!router.routes().has_started(Era::Legacy));
     let listing = async {
         router.routes().started(Era::Legacy).await;
@@ -271,7 +303,7 @@ async fn lists_and_calls_wait_for_an_upstream_that_starts_for_the_first_time() {
 async fn a_call_for_an_upstream_that_is_not_available_gets_that_error() {
     let mut gone = fake("gone", &[]);
     gone.upstream.command = Some("/nonexistent/server".to_owned());
-    let (upstreams, router, _stop) = routed(vec![gone, fake("up", &[])], Duration::from_secs(30));
+    let (upstreams, router, _stop) = routed(vec![gone, fake("up", &[])], SOON);
     for (name, says) in [
         ("gone__search", "program not found: /nonexistent/server"),
         ("search", "upstream \"gone\", which may have it, has not started"),
@@ -300,7 +332,7 @@ async fn the_prefix_of_names_depends_only_on_the_configuration() {
             vec!["a__echo", "x__echo", "echo"],
         ),
     ] {
-        let (upstreams, router, _stop) = routed(options, Duration::from_secs(30));
+        let (upstreams, router, _stop) = routed(options, SOON);
         router.routes().started(Era::Legacy).await;
         assert_eq!(echoes(&router), expected);
         upstreams.stop().await;
@@ -309,8 +341,7 @@ async fn the_prefix_of_names_depends_only_on_the_configuration() {
 
 #[tokio::test]
 async fn one_hung_upstream_delays_no_other() {
-    let (upstreams, router, _stop) =
-        routed(vec![fake("hung", &[]), fake("up", &[])], Duration::from_secs(30));
+    let (upstreams, router, _stop) = routed(vec![fake("hung", &[]), fake("up", &[])], SOON);
     router.routes().started(Era::Legacy).await;
     signal(upstreams.health()[0].pids[0].into(), rustix::process::Signal::STOP);
     let client = Client::legacy();
@@ -326,12 +357,13 @@ async fn one_hung_upstream_delays_no_other() {
         ask("logging/setLevel", r#"{"level":"info"}"#).await.unwrap();
         ask("resources/read", r#"{"uri":"fake://a"}"#).await.unwrap();
     };
-    tokio::time::timeout(Duration::from_secs(5), both).await.expect("they wait for the hung one");
+    tokio::time::timeout(SOON, both).await.expect("they wait for the hung one");
     upstreams.stop().await;
 }
 
 #[tokio::test]
 async fn progress_on_another_stream_than_the_answer_is_not_lost() {
+    clock::steady();
     let server = serve("legacy").await;
     let (upstreams, provider) = start_one(quick(at_url("web", &server.url)));
     let client = Client::legacy();
@@ -349,6 +381,7 @@ async fn progress_on_another_stream_than_the_answer_is_not_lost() {
 
 #[tokio::test]
 async fn calls_answered_by_event_streams_share_connections() {
+    clock::steady();
     let server = quirky(
         |_, request, response| {
             let answer = Bytes::from(format!("data: {response}\n\n"));
@@ -387,6 +420,9 @@ pub fn cycles(usual: usize) -> usize {
 
 #[tokio::test]
 async fn a_server_that_restarts_often_leaves_no_open_files_or_sessions() {
+    if has_run_alone("field::a_server_that_restarts_often_leaves_no_open_files_or_sessions") {
+        return;
+    }
     let mut server = serve("legacy modern").await;
     let port = server.port;
     let (upstreams, provider) = start_one(quick(at_url("web", &server.url)));
@@ -417,6 +453,9 @@ async fn a_server_that_restarts_often_leaves_no_open_files_or_sessions() {
 
 #[tokio::test]
 async fn cancelled_calls_leave_no_files_permits_or_processes() {
+    if has_run_alone("field::cancelled_calls_leave_no_files_permits_or_processes") {
+        return;
+    }
     let server = serve("legacy modern").await;
     for (mut options, client) in [
         (quick(at_url("web", &server.url)), Client::legacy()),
@@ -511,6 +550,7 @@ async fn a_server_with_the_old_sse_transport_works() {
 
 #[tokio::test]
 async fn a_session_whose_event_stream_fell_silent_gets_a_new_one() {
+    clock::steady();
     let (url, task) = old_server().await;
     let mut options = quick(at_url("old", &url));
     options.upstream.timeout_ms = 200;

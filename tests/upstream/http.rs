@@ -10,6 +10,7 @@ use erlmcp::upstream::UpstreamOptions;
 use serde_json::json;
 use tokio_util::sync::CancellationToken;
 
+use crate::clock;
 use crate::fake_http::{serve, serve_at};
 use crate::support::{
     Client, at_url, catalog_where, eventually, fake, names, next_updated, quick, start, start_one,
@@ -275,6 +276,7 @@ async fn all_modern_listeners_share_one_stream_to_the_upstream() {
 
 #[tokio::test]
 async fn further_listeners_do_not_cause_the_lists_to_be_read_again() {
+    clock::steady();
     let server = serve("modern").await;
     let (upstreams, provider) = start_one(at(&server.url));
     let client = Client::modern();
@@ -296,6 +298,7 @@ async fn further_listeners_do_not_cause_the_lists_to_be_read_again() {
 
 #[tokio::test]
 async fn an_unreachable_upstream_fails_fast_and_recovers() {
+    clock::steady();
     let server = serve("legacy modern").await;
     let (url, port) = (server.url.clone(), server.port);
     server.stop().await;
@@ -303,8 +306,9 @@ async fn an_unreachable_upstream_fails_fast_and_recovers() {
     options.restart_ms.1 = 60_000;
     let (upstreams, providers) = start(vec![options, fake("other", &[])]);
     eventually("it is down", || upstreams.health()[0].state == HealthState::Down).await;
-    let before = std::time::Instant::now();
+    let before = tokio::time::Instant::now();
     let answer = Client::legacy().call(&providers[0], "echo", "{}").await;
+    // On the steady clock. The call waits for one new attempt, which is due after 50 ms.
     assert!(before.elapsed() < Duration::from_millis(300), "{:?}", before.elapsed());
     assert!(answer.fault().message.contains("refused"), "{answer:?}");
     assert!(!answer.fault().message.contains("hunter2"));
@@ -317,6 +321,7 @@ async fn an_unreachable_upstream_fails_fast_and_recovers() {
 
 #[tokio::test]
 async fn a_call_without_answer_ends_with_one_error_in_time() {
+    clock::steady();
     let server = serve("legacy modern").await;
     let mut options = at(&server.url);
     options.upstream.timeout_ms = 300;

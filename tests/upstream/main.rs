@@ -14,13 +14,19 @@ static ALLOCATOR: tikv_jemallocator::Jemalloc = tikv_jemallocator::Jemalloc;
 
 mod answers;
 mod bridge;
+#[path = "../common/clock.rs"]
+mod clock;
 mod fake_http;
 mod field;
 mod http;
 mod isolation;
 mod launcher;
 mod lies;
+#[path = "../common/loopback.rs"]
+mod loopback;
 mod once;
+#[path = "../common/open_files.rs"]
+mod open_files;
 mod quirky;
 mod shares;
 mod stdio;

@@ -3,7 +3,7 @@
 //!
 //! `ERLMCP_FIELD_CYCLES=10000` makes more calls, `ERLMCP_SEED` repeats a run.
 
-use std::collections::HashMap;
+use std::collections::{HashMap, HashSet};
 use std::sync::Mutex;
 
 use axum::body::Body;
@@ -74,8 +74,8 @@ fn serve(request: &Value, response: &Value) -> Option<Response> {
 /// Added to the number of a call whose first refusal is counted.
 const LOST: u64 = 1 << 32;
 
-/// Whether the client was told what happened.
-fn check(way: u64, call: u64, answer: &Answer) {
+/// Checks that the client was told what happened. False: the machine was too slow for the way to show.
+fn check(way: u64, call: u64, answer: &Answer) -> bool {
     let runs = runs(call, 0);
     let told = match &answer.outcome {
         Ok(_) => "a result".to_owned(),
@@ -91,7 +91,13 @@ fn check(way: u64, call: u64, answer: &Answer) {
         7..=12 => (1, "mayHaveRun true"),
         _ => (1, "a result"),
     };
+    let is_late = answer.outcome.as_ref().is_err_and(|error| error.message.contains("no answer within"));
+    if is_late && (way != 12 || runs == 0) {
+        assert!(runs <= 1 && told == "mayHaveRun true", "call {call}, way {way}, {runs} runs: {answer:?}");
+        return false;
+    }
     assert_eq!((runs, told.as_str()), expected, "call {call}, way {way}: {answer:?}");
+    true
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -100,6 +106,8 @@ async fn each_call_runs_once_and_its_client_learns_what_happened_whatever_the_up
     let server = quirky(quirk, GONE).await;
     let mut options = at(&server);
     options.upstream.timeout_ms = 500;
+    // A ping would have the same short timeout.
+    options.late_calls_max = u32::MAX;
     let (upstreams, provider) = start_one(options);
     let seed: u64 =
         std::env::var("ERLMCP_SEED").map_or(std::process::id().into(), |seed| seed.parse().unwrap());
@@ -110,6 +118,7 @@ async fn each_call_runs_once_and_its_client_learns_what_happened_whatever_the_up
         let provider = &provider;
         async move {
             let this = Client::legacy();
+            let mut shown = Vec::new();
             let mut random: u64 = seed + client;
             for call in client * each..(client + 1) * each {
                 // SplitMix64.
@@ -117,10 +126,14 @@ async fn each_call_runs_once_and_its_client_learns_what_happened_whatever_the_up
                 let mixed = (random ^ (random >> 30)).wrapping_mul(0xBF58_476D_1CE4_E5B9);
                 let way = (mixed ^ (mixed >> 27)) % WAYS;
                 let arguments = json!({ "way": way, "call": call }).to_string();
-                check(way, call, &this.call(provider, "echo", &arguments).await);
+                if check(way, call, &this.call(provider, "echo", &arguments).await) {
+                    shown.push(way);
+                }
             }
+            shown
         }
     });
-    join_all(calling).await;
+    let shown: HashSet<u64> = join_all(calling).await.into_iter().flatten().collect();
+    assert_eq!(shown, (0..WAYS).collect(), "calls of some way always timed out");
     upstreams.stop().await;
 }

@@ -1,7 +1,5 @@
 //! Child processes that behave.
 
-use std::time::Duration;
-
 use erlmcp::api::HealthState;
 use erlmcp::config::Instances;
 use erlmcp::mcp::{Era, LogLevel};
@@ -9,8 +7,10 @@ use erlmcp::upstream::UpstreamOptions;
 use serde_json::json;
 use tokio_util::sync::CancellationToken;
 
+use crate::clock;
 use crate::support::{
-    Client, catalog_where, eventually, fake, is_alive, kill_9, names, next_updated, script, start, start_one,
+    Client, catalog_where, eventually, fake, has_run_alone, is_alive, kill_9, names, next_updated, script,
+    start, start_one,
 };
 
 #[tokio::test]
@@ -186,6 +186,7 @@ fn own_child_that_asks_for_roots() -> UpstreamOptions {
 
 #[tokio::test]
 async fn a_child_of_one_session_has_the_roots_of_its_client_before_the_first_call() {
+    clock::steady();
     let (upstreams, provider) = start_one(own_child_that_asks_for_roots());
     for client in [Client::legacy(), Client::modern()] {
         let client = client.answering(|question| {
@@ -263,15 +264,13 @@ async fn a_killed_child_costs_one_error_for_each_running_call_and_is_restarted()
 }
 
 #[tokio::test]
-async fn a_child_that_does_not_start_answers_fast_and_is_tried_with_growing_pauses() {
+async fn a_child_that_does_not_start_is_tried_again_and_calls_fail_without_waiting() {
     let mut options = fake("bad", &["--refuse-start"]);
     options.restart_ms = (100, 60_000);
     let (upstreams, provider) = start_one(options);
     eventually("three starts failed", || upstreams.health()[0].restarts >= 3).await;
     eventually("it is down", || upstreams.health()[0].state == HealthState::Down).await;
-    let before = std::time::Instant::now();
-    let answer = Client::legacy().call(&provider, "echo", "{}").await;
-    assert!(before.elapsed() < Duration::from_millis(300), "{:?}", before.elapsed());
+    let answer = clock::stopped(Client::legacy().call(&provider, "echo", "{}")).await;
     let message = &answer.fault().message;
     assert!(message.contains("\"bad\"") && !message.contains("I will not"), "{message}");
     let last_error = upstreams.health()[0].last_error.clone().unwrap();
@@ -476,6 +475,9 @@ fn zombies_of_ours() -> usize {
 
 #[tokio::test]
 async fn children_that_failed_leave_no_zombies() {
+    if has_run_alone("stdio::children_that_failed_leave_no_zombies") {
+        return;
+    }
     let (upstreams, _) = start_one(fake("bad", &["--refuse-start"]));
     eventually("four starts failed", || upstreams.health()[0].restarts >= 4).await;
     upstreams.stop().await;

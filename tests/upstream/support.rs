@@ -18,7 +18,9 @@ use tokio::sync::broadcast;
 use tokio_util::sync::CancellationToken;
 
 /// Longest wait for anything in these tests.
-pub const SOON: Duration = Duration::from_secs(30);
+pub const SOON: Duration = crate::clock::TEST_TIMEOUT;
+/// For a wait of the product that a test must not fall into.
+pub const HOUR_MS: u64 = 3_600_000;
 
 pub fn script(name: &str) -> String {
     format!("{}/tests/upstream/{name}", env!("CARGO_MANIFEST_DIR"))
@@ -38,9 +40,11 @@ pub fn at_url(name: &str, url: &str) -> UpstreamOptions {
     UpstreamOptions::new(upstream, Gateway::default())
 }
 
+/// Short pauses, and no timeout that ends a call before the test gives up.
 pub fn quick(mut options: UpstreamOptions) -> UpstreamOptions {
     options.restart_ms = (50, 500);
     options.stop_step_ms = 1_000;
+    options.upstream.timeout_ms = HOUR_MS;
     options
 }
 
@@ -49,6 +53,7 @@ pub fn deps() -> UpstreamDeps {
 }
 
 pub fn start(options: Vec<UpstreamOptions>) -> (Upstreams, Vec<Arc<dyn Provider>>) {
+    crate::open_files::raise_limit();
     let upstreams = Upstreams::start(options, &deps()).unwrap();
     let providers = upstreams.providers();
     (upstreams, providers)
@@ -356,6 +361,20 @@ impl Answer {
     pub fn methods(&self) -> Vec<&str> {
         self.frames.iter().filter_map(|frame| frame["method"].as_str()).collect()
     }
+}
+
+/// For a test that counts what its whole process has. Runs the test `name` in a process of its own and
+/// returns true; returns false in that process.
+pub fn has_run_alone(name: &str) -> bool {
+    const ALONE: &str = "ERLMCP_TEST_ALONE";
+    if std::env::var_os(ALONE).is_some() {
+        return false;
+    }
+    let mut test = std::process::Command::new(std::env::current_exe().unwrap());
+    let output = test.args(["--exact", name]).env(ALONE, "1").output().unwrap();
+    let said = String::from_utf8_lossy(&[output.stdout, output.stderr].concat()).into_owned();
+    assert!(output.status.success() && said.contains(" 1 passed"), "{said}");
+    true
 }
 
 /// Whether a process exists and is no zombie.

@@ -7,8 +7,9 @@ use rustix::process::Signal;
 use serde_json::json;
 use tokio_util::sync::CancellationToken;
 
+use crate::clock;
 use crate::fake_http::serve;
-use crate::support::{Client, SOON, at_url, eventually, fake, lines_with, quick, signal, start_one};
+use crate::support::{Client, HOUR_MS, SOON, at_url, eventually, fake, lines_with, quick, signal, start_one};
 
 /// A client that says `name` to whatever it is asked.
 fn answering(name: &'static str) -> Client {
@@ -153,7 +154,7 @@ async fn cancelled_calls_keep_their_permits_until_the_child_answers_or_for_a_whi
     let mut options = fake("up", &[]);
     options.gateway.queue_requests_max = 2;
     options.gateway.client_percent_max = 100;
-    options.abandoned_permit_ms = 60_000;
+    options.abandoned_permit_ms = HOUR_MS;
     let (upstreams, provider) = start_one(options);
     let client = Client::legacy();
     let stop = CancellationToken::new();
@@ -173,6 +174,7 @@ async fn cancelled_calls_keep_their_permits_until_the_child_answers_or_for_a_whi
 
 #[tokio::test]
 async fn the_permit_of_an_unanswered_call_is_freed_after_a_while() {
+    clock::steady();
     let server = serve("legacy modern").await;
     let web = quick(at_url("web", &server.url));
     for (mut options, client) in

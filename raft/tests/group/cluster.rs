@@ -1,10 +1,13 @@
 //! Whole replicas in one process, over real loopback sockets and real stores: forming, failing, coming back.
 
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use crate::common::{Cluster, SOON};
 use erlmcp_ledger::{Command, Receipt};
 use erlmcp_raft::{AdminError, ProposeError, Replica, ReplicaStatus, Role};
+
+/// For a wait that a test must not fall into.
+const HOUR: Duration = Duration::from_secs(3_600);
 
 fn set_limit(connections: u32) -> Command {
     Command::SetLimit { tenant: None, connections: Some(connections) }
@@ -36,9 +39,7 @@ async fn two_nodes_are_one_voter_and_a_standby() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn four_nodes_form_three_voters_and_a_standby_and_any_takes_commands() {
-    let begin = Instant::now();
     let mut cluster = formed(4).await;
-    println!("four nodes formed in {:?}", begin.elapsed());
     let status = cluster.node(1).status();
     assert_eq!((status.voters.len(), status.learners.len()), (3, 1));
     for (id, connections) in (1..=4).zip(1_000..) {
@@ -49,26 +50,25 @@ async fn four_nodes_form_three_voters_and_a_standby_and_any_takes_commands() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_leader_that_stops_hands_over_and_writes_go_on() {
+async fn writes_go_on_after_the_leader_has_stopped() {
     let mut cluster = formed(4).await;
     let leader = cluster.leader();
     let other = if leader == 4 { 3 } else { 4 };
-    let begin = Instant::now();
     cluster.stop(leader).await;
     assert_eq!(cluster.node(other).propose(set_limit(55)).await.unwrap(), Receipt::Done);
-    println!("written {:?} after the leader began to stop", begin.elapsed());
     cluster.wait_limit(55).await;
     cluster.stop_all().await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_leader_that_stops_with_all_others_does_not_wait_for_a_successor() {
-    let mut cluster = formed(3).await;
+    let mut cluster = Cluster::new(3);
+    (cluster.timing.hand_over, cluster.timing.operate) = (HOUR, HOUR);
+    cluster.start_all().await;
+    cluster.wait_formed().await;
     let leader = cluster.nodes.remove(&cluster.leader()).unwrap();
     cluster.stop_all().await;
-    let begin = Instant::now();
-    leader.stop().await.unwrap();
-    assert!(begin.elapsed() < Duration::from_millis(1_500), "{:?}", begin.elapsed());
+    tokio::time::timeout(SOON, leader.stop()).await.expect("it waits for a successor").unwrap();
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -77,10 +77,8 @@ async fn a_leader_that_dies_is_replaced_and_nothing_acknowledged_is_lost() {
     let leader = cluster.leader();
     cluster.node(leader).propose(set_limit(54)).await.unwrap();
     cluster.kill(leader).await;
-    let begin = Instant::now();
     let other = *cluster.nodes.keys().next().unwrap();
     cluster.wait(other, SOON, |status| status.leader.is_some_and(|now| now != leader)).await;
-    println!("new leader after {:?}", begin.elapsed());
     cluster.wait_limit(54).await;
     assert_eq!(cluster.node(other).propose(set_limit(55)).await.unwrap(), Receipt::Done);
     cluster.wait_limit(55).await;
@@ -152,7 +150,7 @@ async fn an_operator_can_move_the_leadership_from_any_node() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_voter_that_stays_dead_is_replaced_by_the_standby() {
     let mut cluster = Cluster::new(4);
-    cluster.timing.replace_after = Duration::from_millis(500);
+    cluster.timing.replace_after = 2 * cluster.timing.election_max;
     cluster.timing.promote_after = Duration::from_millis(300);
     cluster.start_all().await;
     cluster.wait_formed().await;
@@ -179,13 +177,11 @@ async fn without_a_majority_a_command_fails_in_bounded_time() {
     for id in (1..=3).filter(|id| *id != leader) {
         cluster.kill(id).await;
     }
-    let begin = Instant::now();
-    let outcome = cluster.node(leader).propose(set_limit(9)).await;
+    let outcome = tokio::time::timeout(SOON, cluster.node(leader).propose(set_limit(9))).await.unwrap();
     assert!(
         matches!(outcome, Err(ProposeError::Unknown { .. } | ProposeError::NoLeader { .. })),
         "{outcome:?}"
     );
-    assert!(begin.elapsed() < Duration::from_secs(10));
     cluster.wait(leader, SOON, |status| !status.quorum_ok).await;
     cluster.stop_all().await;
 }

@@ -1,15 +1,11 @@
-//! A node whose disk breaks while it serves: it ends at once and says why, and the others go on.
+//! A node whose disk breaks while it serves: it ends and says why, and the others go on.
 
 use std::fs;
 use std::path::PathBuf;
-use std::time::Duration;
 
 use crate::common::{Cluster, SOON};
 use erlmcp_ledger::{Command, Receipt};
 use erlmcp_raft::{Fatal, Identity, ReplicaStatus, Role};
-
-/// It takes a moment; a machine that does much else may take longer.
-const ENDED: Duration = Duration::from_secs(5);
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_follower_with_a_failed_disk_ends_and_the_others_continue() {
@@ -22,7 +18,7 @@ async fn a_follower_with_a_failed_disk_ends_and_the_others_continue() {
     let fatal = cluster.node(victim).fatal();
     let command = Command::SetLimit { tenant: None, connections: Some(7) };
     assert_eq!(cluster.node(leader).propose(command).await.unwrap(), Receipt::Done);
-    let fatal = tokio::time::timeout(ENDED, fatal).await.expect("it lives on");
+    let fatal = tokio::time::timeout(SOON, fatal).await.expect("it lives on");
     assert!(matches!(&fatal, Fatal::Store(text) if text.contains("fsync")), "{fatal}");
     assert_eq!(cluster.node(victim).status().role, Role::Failed);
     cluster.nodes.remove(&victim).unwrap().stop_at_once().await.unwrap_err();

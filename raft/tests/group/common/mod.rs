@@ -12,8 +12,12 @@ use erlmcp_raft::{
 use erlmcp_storage::{Faults, Options};
 
 /// The bound of waits that are usually over within a second; generous, for a machine that does much else.
-pub const SOON: Duration = Duration::from_secs(30);
+pub const SOON: Duration = Duration::from_secs(60);
 
+#[path = "../../../../tests/common/loopback.rs"]
+mod loopback;
+#[path = "../../../../tests/common/open_files.rs"]
+mod open_files;
 pub mod packed;
 #[path = "../../../src/timing_for_tests.rs"]
 mod timing_for_tests;
@@ -37,12 +41,13 @@ impl Cluster {
             .with_env_filter(tracing_subscriber::EnvFilter::from_default_env())
             .with_test_writer()
             .try_init();
+        open_files::raise_limit();
         let dir = tempfile::tempdir().unwrap();
         let secret = ClusterSecret::open(&dir.path().join("secret"), true).unwrap();
         let mut addresses = BTreeMap::new();
         let mut listeners = BTreeMap::new();
         for id in 1..=expected {
-            let listener = TcpListener::bind("127.0.0.1:0").unwrap();
+            let listener = loopback::listen(0);
             addresses.insert(id, listener.local_addr().unwrap());
             listeners.insert(id, listener);
         }
@@ -59,7 +64,7 @@ impl Cluster {
         let dir = self.node_dir(id);
         let (identity, _) = Identity::init(&dir, id, id == 1, &self.secret).unwrap();
         let address = self.addresses[&id];
-        let listener = self.listeners.remove(&id).unwrap_or_else(|| bind_again(address));
+        let listener = self.listeners.remove(&id).unwrap_or_else(|| loopback::listen(address.port()));
         ReplicaOptions {
             dir,
             identity,
@@ -154,15 +159,4 @@ impl Cluster {
             node.stop_at_once().await.unwrap();
         }
     }
-}
-
-/// The port of a node that was stopped; its connections may still be closing.
-fn bind_again(address: SocketAddr) -> TcpListener {
-    for _ in 0..100 {
-        if let Ok(listener) = TcpListener::bind(address) {
-            return listener;
-        }
-        std::thread::yield_now();
-    }
-    TcpListener::bind(address).unwrap()
 }

@@ -1,21 +1,21 @@
-//! Cost of a command while others look at the state, as a figure:
-//! `cargo test --release -p erlmcp-ledger --test cost -- --ignored --nocapture`.
-#![allow(clippy::unwrap_used, clippy::disallowed_methods, reason = "a measurement reads a clock")]
+//! The cost of a command of the ledger while others look at the state.
 
 use std::collections::BTreeMap;
-use std::time::Instant;
+use std::time::{Duration, Instant};
 
 use erlmcp_ledger::{
     Amount, Budget, Command, Incarnation, Instance, Ledger, Limits, MEMBERS_MAX, MemberClaim, Opening,
     Renewal,
 };
 
+use crate::measurement::Measurement;
+
 const TENANTS: u32 = 100_000;
 const ROUNDS: u32 = 2_000;
 /// For a command that changes one member.
-const MICROS_MAX: u128 = 50;
+const COMMAND_MAX: Duration = Duration::from_micros(50);
 /// For one renewal among [`MEMBERS_MAX`] members.
-const RENEWAL_MICROS_MAX: f64 = 20.0;
+const RENEWAL_MAX: Duration = Duration::from_micros(20);
 
 fn claim(node: u64) -> MemberClaim {
     MemberClaim {
@@ -44,11 +44,9 @@ fn full() -> Ledger {
     ledger
 }
 
-#[test]
-#[ignore = "a measurement, for a release build"]
-fn a_command_for_one_member_with_100_000_tenants() {
+pub(crate) fn many_tenants() -> Vec<Measurement> {
     let mut ledger = full();
-    let mut cost = |what: &str, rounds: u32, command: &dyn Fn(u32) -> Command| {
+    let mut cost = |rounds: u32, command: &dyn Fn(u32) -> Command| {
         let begin = Instant::now();
         for round in 0..rounds {
             // A reader always holds the previous state.
@@ -56,17 +54,21 @@ fn a_command_for_one_member_with_100_000_tenants() {
             ledger.apply(u64::from(round), &command(round));
             drop(seen);
         }
-        let each = begin.elapsed().as_nanos() / u128::from(rounds);
-        println!("{what}: {:.1} us a command with {TENANTS} tenants", each as f64 / 1e3);
-        each / 1_000
+        begin.elapsed() / rounds
     };
-    let drain =
-        cost("one member", ROUNDS, &|round| Command::SetDraining { node: 1, draining: round % 2 == 0 });
-    cost("one tenant", ROUNDS / 100, &|round| Command::SetLimit {
+    let drain = cost(ROUNDS, &|round| Command::SetDraining { node: 1, draining: round % 2 == 0 });
+    let limit = cost(ROUNDS / 100, &|round| Command::SetLimit {
         tenant: Some("tenant-7".parse().unwrap()),
         connections: Some(round + 2),
     });
-    assert!(drain < MICROS_MAX, "{drain} us");
+    vec![
+        Measurement {
+            what: "ledger, 100,000 tenants: change a member",
+            time: drain,
+            limit: Some(COMMAND_MAX),
+        },
+        Measurement { what: "ledger, 100,000 tenants: change a tenant", time: limit, limit: None },
+    ]
 }
 
 /// Every member has a share; those above their part find others waiting, which is the longest way.
@@ -108,13 +110,11 @@ fn renewal(node: u64, seq: u32) -> Renewal {
     }
 }
 
-#[test]
-#[ignore = "a measurement, for a release build"]
-fn a_renewal_with_64_members() {
+pub(crate) fn renewals() -> Vec<Measurement> {
     let mut ledger = shared_out();
     let nodes = u64::try_from(MEMBERS_MAX).unwrap();
     let mut seq = 0;
-    let mut cost = |what: &str, batch: &dyn Fn(u32) -> Vec<Vec<Renewal>>| {
+    let mut cost = |batch: &dyn Fn(u32) -> Vec<Vec<Renewal>>| {
         let begin = Instant::now();
         let mut renewals = 0;
         for _ in 0..ROUNDS {
@@ -126,13 +126,13 @@ fn a_renewal_with_64_members() {
                 drop(seen);
             }
         }
-        let each = begin.elapsed().as_nanos() as f64 / 1e3 / renewals as f64;
-        println!("{what}: {each:.1} us a renewal with {MEMBERS_MAX} members");
-        each
+        begin.elapsed() / u32::try_from(renewals).unwrap()
     };
-    let alone = cost("one a command", &|seq| vec![vec![renewal(u64::from(seq) % nodes + 1, seq)]]);
-    let together = cost("64 a command", &|seq| vec![(1..=nodes).map(|node| renewal(node, seq)).collect()]);
-    let bytes = Command::Renew { renewals: (1..=nodes).map(|node| renewal(node, seq)).collect() };
-    println!("64 in one command: {} bytes", bytes.to_json().unwrap().len());
-    assert!(alone < RENEWAL_MICROS_MAX && together < RENEWAL_MICROS_MAX);
+    let alone = cost(&|seq| vec![vec![renewal(u64::from(seq) % nodes + 1, seq)]]);
+    let together = cost(&|seq| vec![(1..=nodes).map(|node| renewal(node, seq)).collect()]);
+    let limit = Some(RENEWAL_MAX);
+    vec![
+        Measurement { what: "ledger, 64 members: a renewal", time: alone, limit },
+        Measurement { what: "ledger, 64 members: a renewal among 64 in one command", time: together, limit },
+    ]
 }
