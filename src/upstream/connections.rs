@@ -18,7 +18,6 @@ use super::catalog::{ListChanges, ServerDescription};
 use super::client::{McpClient, NotificationSink, RequestTable, handshake, wants};
 use super::failure::Failure;
 use super::health::HealthCell;
-use super::options::START_TIMEOUT;
 use super::subscriptions::Subscriptions;
 use super::transport::Connector;
 use super::upstream_state::UpstreamState;
@@ -28,6 +27,9 @@ const CHILD_STARTS_APART: Duration = Duration::from_secs(1);
 
 /// Longest time for which a call to a URL that is down waits for a new try.
 const TRY_MAX: Duration = Duration::from_secs(5);
+
+/// Longest wait for the response to `server/discover`; older servers give none.
+const DISCOVER_MAX: Duration = Duration::from_secs(10);
 
 /// Everything that has to do with connections to one upstream.
 pub(super) struct Connections {
@@ -193,9 +195,15 @@ impl Connections {
 }
 
 impl SharedConnection {
-    /// Makes the handshake of the modern era.
+    /// Makes the handshake of the modern era with an upstream that may not support it.
     pub(super) async fn discover(&mut self) -> Result<(), Failure> {
-        self.modern = Some(self.client.discover(START_TIMEOUT).await?);
+        self.modern = Some(self.client.discover(DISCOVER_MAX).await?);
+        Ok(())
+    }
+
+    /// Makes that handshake with a new process that is known to support it, and has its whole time to start.
+    pub(super) async fn rediscover(&mut self, connections: &Connections) -> Result<(), Failure> {
+        self.modern = Some(self.client.discover(connections.state.options.start_timeout()).await?);
         Ok(())
     }
 

@@ -98,7 +98,7 @@ async fn apart(
 ) -> Result<Vec<SharedConnection>, Failure> {
     if modern.legacy.is_some() {
         modern = connections.open_shared().await?;
-        modern.discover().await?;
+        modern.rediscover(connections).await?;
     }
     let mut legacy = connections.open_shared().await?;
     let speaks_legacy = legacy.initialize(connections).await.is_ok();

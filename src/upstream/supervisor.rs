@@ -207,7 +207,7 @@ impl Supervisor {
         let mut shared = self.connections.open_shared().await?;
         let mut made = Ok(());
         if self.eras.contains(&Era::Modern) {
-            made = shared.discover().await;
+            made = shared.rediscover(&self.connections).await;
         }
         if made.is_ok() && self.eras.contains(&Era::Legacy) {
             made = shared.initialize(&self.connections).await;

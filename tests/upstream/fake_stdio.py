@@ -1,6 +1,6 @@
 """An MCP server over stdio for tests, whose tools give correct or invalid answers on request. Standard library only.
 
-usage: fake_stdio.py [--eras legacy,modern] [--lock] [--grandchild] [--refuse-start] [--slow-start S]
+usage: fake_stdio.py [--eras legacy,modern] [--lock] [--grandchild] [--refuse-start] [--hold-start-with FILE]
 --lock: the first era that is spoken on the connection is the only one (as the Python SDK does).
 """
 import argparse
@@ -18,6 +18,7 @@ parser.add_argument("--grandchild", action="store_true")
 parser.add_argument("--stay", action="store_true", help="live on after the end of stdin and SIGTERM")
 parser.add_argument("--refuse-start", action="store_true")
 parser.add_argument("--refuse-start-with", help="refuse to start while this file is there")
+parser.add_argument("--hold-start-with", help="wait while this file is there, after writing the pid to FILE.seen")
 parser.add_argument("--deaf-to-unknown", action="store_true")
 parser.add_argument("--tasks", action="store_true", help="have the tool work, whose tasks anybody may list and cancel")
 options = parser.parse_args()
@@ -30,6 +31,11 @@ if options.stay:
 if options.refuse_start or os.path.exists(options.refuse_start_with or ""):
     sys.stderr.write("no, I will not\n")
     sys.exit(3)
+if os.path.exists(options.hold_start_with or ""):
+    with open(options.hold_start_with + ".seen", "w") as seen:
+        seen.write(str(os.getpid()))
+    while os.path.exists(options.hold_start_with):
+        time.sleep(0.01)
 grandchild = subprocess.Popen(["sleep", "1000"], stdin=subprocess.DEVNULL) if options.grandchild else None
 state = {"era": None, "tools": ["echo"], "lines": [], "asks": {}, "hello": None, "listen": None,
          "held": {}, "late": {}, "tasks": {}}

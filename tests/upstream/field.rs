@@ -163,6 +163,26 @@ async fn a_program_has_the_configured_time_for_its_start() {
 }
 
 #[tokio::test]
+async fn a_modern_program_has_that_time_at_each_restart_too() {
+    let folder = tempfile::tempdir().unwrap();
+    let (hold, held) = (folder.path().join("hold"), folder.path().join("hold.seen"));
+    let mut options = fake("up", &["--eras", "modern", "--hold-start-with", hold.to_str().unwrap()]);
+    options.upstream.start_timeout_s = 3_600;
+    let (upstreams, provider) = start_one(options);
+    let pid = async || Client::modern().call(&provider, "pids", "{}").await.result()["pid"].as_u64().unwrap();
+    let first = clock::stopped(pid()).await;
+    std::fs::write(&hold, "").unwrap();
+    signal(first, rustix::process::Signal::KILL);
+    eventually("the next process starts", || std::fs::read(&held).is_ok_and(|pid| !pid.is_empty())).await;
+    let slow: u64 = std::fs::read_to_string(&held).unwrap().parse().unwrap();
+    tokio::time::advance(Duration::from_secs(45)).await;
+    std::fs::remove_file(&hold).unwrap();
+    eventually("it is ready", || upstreams.health()[0].state == HealthState::Ready).await;
+    assert_eq!(pid().await, slow, "the slow process was given up");
+    upstreams.stop().await;
+}
+
+#[tokio::test]
 async fn a_call_finds_a_server_that_is_back_before_the_next_try_is_due() {
     for client in [Client::legacy(), Client::modern()] {
         let server = serve("legacy modern").await;

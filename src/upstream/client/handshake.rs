@@ -17,9 +17,6 @@ use crate::upstream::failure::Failure;
 
 use super::{McpClient, RequestTable};
 
-/// Longest wait for the answer to `server/discover`; older servers give none.
-const DISCOVER_MAX: Duration = Duration::from_secs(10);
-
 impl McpClient {
     /// `server/discover`: the features of the upstream in the modern era.
     ///
@@ -29,7 +26,7 @@ impl McpClient {
         self: &Arc<Self>,
         within: Duration,
     ) -> Result<ServerDescription, Failure> {
-        let asked = self.ask(Era::Modern, Method::Discover, RawObject::new(), within.min(DISCOVER_MAX));
+        let asked = self.ask(Era::Modern, Method::Discover, RawObject::new(), within);
         let description = read_discovered(&asked.await?)?;
         self.is_modern.store(true, Ordering::Relaxed);
         Ok(description)
