@@ -293,7 +293,7 @@ fn csv(figures: &[Figure]) -> String {
         let reached = is_reached.map(|is_reached| is_reached.to_string()).unwrap_or_default();
         let (floor, ratio, before) = (number(*floor), number(figure.ratio()), number(*before));
         text += &format!(
-            "{benchmark},{clients},{name},{unit},{value},{floor},{ratio},{target},{reached},{before}\n"
+            "{benchmark},{clients},\"{name}\",{unit},{value},{floor},{ratio},{target},{reached},{before}\n"
         );
     }
     text
