@@ -1,23 +1,21 @@
 #!/usr/bin/env bash
-# All checks of a change: formatting, lints, documentation, tests. The exit code is 0 if all pass.
+# All checks of a change: formatting, licences, lints, documentation, tests. The exit code is 0 if all pass.
 set -euo pipefail
 
-cd "$(dirname "$(dirname "$(readlink -f "${BASH_SOURCE[0]}")")")"
+cd "$(dirname "$(readlink -f "${BASH_SOURCE[0]}")")/.."
 
 step() {
     printf '\n== %s\n' "$*"
     "$@"
 }
 
+scripts/test.sh --check
 step cargo fmt --all --check
-for script in scripts/*.sh scripts/lint/*.sh .ci/run; do
-    step bash -n "$script"
-done
-if command -v shellcheck >/dev/null; then
-    step shellcheck scripts/*.sh scripts/lint/*.sh .ci/run
+if [[ -n ${CI:-} ]] || command -v cargo-deny >/dev/null; then
+    step cargo deny --locked check --config .config/deny.toml licenses bans sources
+else
+    echo "licences are not checked: install cargo-deny (cargo install --locked cargo-deny)"
 fi
-# Lints are checked while the tests are built, and documentation while its examples are tested.
-export RUSTC_WORKSPACE_WRAPPER=$PWD/scripts/lint/rustc.sh RUSTDOC=$PWD/scripts/lint/rustdoc.sh
-# That wrapper also optimises the node, so four files of end-to-end tests can run at a time.
-export E2E_WORKERS=4
+step cargo clippy --locked --workspace --all-targets -- -D warnings
+RUSTDOCFLAGS="-D warnings" step cargo doc --locked --workspace --no-deps
 step scripts/test.sh

@@ -20,8 +20,9 @@
 #   ERLMCP_MEMORY=1g                  memory of one node
 #   ERLMCP_NOFILE=20000               open files of one node; less if the engine allows less
 #   ERLMCP_BASE_IMAGE=scratch         base image of the nodes, for example python:3.12-slim
-#   ERLMCP_HAPROXY_IMAGE=haproxy:2.6  pulled if it is missing; without a registry: docker-bases.sh makes it
-#   ERLMCP_BIN=                       program for the image; if empty, it is built (release)
+#   ERLMCP_HAPROXY_IMAGE=haproxy:3.2  if this default cannot be pulled, an image is made from the distribution's packages
+#   ERLMCP_BIN=                       program for the image; if empty, it is built
+#   ERLMCP_PROFILE=release            or dist, see scripts/build.sh
 #   ERLMCP_DATA_DIR=data              directory for data and generated files: docker/ below it
 #   ERLMCP_START_TIMEOUT_S=120        time limit for forming the cluster
 #
@@ -32,7 +33,7 @@ script=$(readlink -f "${BASH_SOURCE[0]}")
 root=$(dirname "$(dirname "$script")")
 templates=$root/scripts/docker
 
-usage() { sed -n '2,30p' "$script" | sed 's/^# \{0,1\}//'; }
+usage() { sed -n '2,/^# Exit/p' "$script" | sed 's/^# \{0,1\}//'; }
 say() { printf '%s\n' "$*"; }
 warn() { printf 'docker-cluster: %s\n' "$*" >&2; }
 die() {
@@ -82,7 +83,8 @@ project=${ERLMCP_PROJECT:-erlmcp}
 publish=${ERLMCP_PUBLISH:-127.0.0.1}
 image=$project-node:local
 base=${ERLMCP_BASE_IMAGE:-scratch}
-haproxy=${ERLMCP_HAPROXY_IMAGE:-haproxy:2.6}
+# A release with long-term support.
+haproxy=${ERLMCP_HAPROXY_IMAGE:-haproxy:3.2}
 data=${ERLMCP_DATA_DIR:-data}
 [[ $data == /* ]] || data=$root/$data
 data=$data/docker
@@ -94,7 +96,7 @@ address_of() { if (($1 < 9)); then printf '%s.%s' "$prefix" $(($1 + 1)); else pr
 container() { printf '%s-node%s' "$project" "$1"; }
 
 need_engine() {
-    command -v docker >/dev/null || die "docker is missing: install Docker Engine (https://docs.docker.com/engine/install/)"
+    command -v docker >/dev/null || die "Docker is missing: install Docker Engine with its compose plugin (https://docs.docker.com/engine/install/)"
     local said
     said=$(docker version --format '{{.Server.Os}}' 2>&1) || die "the Docker engine does not answer: ${said##*$'\n'}
     is it running, and may $(id -un) use it?  sudo systemctl start docker; sudo usermod -aG docker $(id -un)"
@@ -117,6 +119,26 @@ need_own() {
     theirs=$(docker ps --all --filter "label=erlmcp.data" --filter "name=^$project-node[0-9]+\$" --format '{{.Label "erlmcp.data"}}' | sort -u | grep -vxF "$data" | head -n 1) || return 0
     die "the containers $project-node... have their state in $theirs, not in $data: name that directory by ERLMCP_DATA_DIR
     (without /docker), or choose other names by ERLMCP_PROJECT, and other ports and addresses with them"
+}
+
+# Files of this machine that containers mount, before anything is made.
+need_files() {
+    local path owner group mode
+    config_file=${ERLMCP_CONFIG:+$(readlink -m "$ERLMCP_CONFIG")}
+    for path in "$data" "$config_file"; do
+        [[ $path != *[:$'\n']* ]] || die "Docker cannot mount $path, which has a colon or a line break: choose another by ERLMCP_DATA_DIR or ERLMCP_CONFIG" 2
+    done
+    [[ -n $config_file ]] || return 0
+    [[ -f $config_file && -r $config_file ]] || die "ERLMCP_CONFIG=$ERLMCP_CONFIG is not a file that you can read"
+    read -r owner group mode < <(stat --format '%u %g %a' "$config_file")
+    ((owner == ${user%:*} && 8#$mode & 8#400 || group == ${user#*:} && 8#$mode & 8#40 || 8#$mode & 4)) ||
+        die "the nodes run as user ${user%:*}, who cannot read $ERLMCP_CONFIG: chown ${user%:*} $ERLMCP_CONFIG"
+}
+
+# $1 as a string of the compose file, where $ begins a variable.
+quoted() {
+    local text=${1//\'/\'\'}
+    printf "'%s'" "${text//\$/\$\$}"
 }
 
 # Ports and addresses that somebody else has, before anything is made.
@@ -147,17 +169,16 @@ find_binary() {
     bin=${ERLMCP_BIN:-}
     if [[ -z $bin ]]; then
         [[ $(uname -s) == Linux ]] || die "a node is built on Linux; name a Linux binary by ERLMCP_BIN"
-        command -v cargo >/dev/null || die "cargo is missing: install Rust (https://rustup.rs) or set ERLMCP_BIN"
-        say "building (cargo build --release) ..."
-        (cd "$root" && cargo build --release --quiet --bin erlmcp-node) || die "the build failed"
-        bin=${CARGO_TARGET_DIR:-$root/target}/release/erlmcp-node
+        bin=$("$root/scripts/build.sh")/erlmcp-node
     fi
     [[ -x $bin ]] || die "ERLMCP_BIN=$bin is not executable"
 }
 
 # The program, and FROM scratch also its loader and libraries; names are resolved by libc itself.
-fill_rootfs() {
+fill_rootfs() (
     local into=$1 lib
+    # The files belong to root, and the node runs as another user.
+    umask 022
     install -D -m 755 "$bin" "$into/usr/local/bin/erlmcp-node"
     if command -v strip >/dev/null; then strip "$into/usr/local/bin/erlmcp-node"; fi
     [[ $base == scratch ]] || return 0
@@ -168,10 +189,40 @@ fill_rootfs() {
     printf 'hosts: files dns\n' >"$into/etc/nsswitch.conf"
     printf 'erlmcp:x:10001:10001::/:/\n' >"$into/etc/passwd"
     printf 'erlmcp:x:10001:\n' >"$into/etc/group"
+)
+
+has_image() { docker image inspect "$1" >/dev/null 2>&1; }
+
+# Pulls the image $1 if it is missing. $said has the error.
+pull() {
+    has_image "$1" && return
+    say "pulling $1 ..."
+    said=$(docker pull --quiet "$1" 2>&1)
 }
 
+# Sets $haproxy to an image that the engine has. One that was made here is kept until --build.
+find_haproxy() {
+    local made=$project-haproxy:local said=''
+    if [[ -z ${ERLMCP_HAPROXY_IMAGE:-}$build ]] && has_image "$made" && ! has_image "$haproxy"; then haproxy=$made; fi
+    pull "$haproxy" && return
+    warn "$haproxy cannot be pulled: ${said##*$'\n'}"
+    [[ -z ${ERLMCP_HAPROXY_IMAGE:-} ]] || die "name another image in ERLMCP_HAPROXY_IMAGE, or unset it to have one made here"
+    haproxy=$made
+    has_image "$made" && return
+    say "making $made from this distribution's packages; nothing is installed on this machine"
+    "$templates/make-image.sh" "$made" haproxy ||
+        die "there is no image of HAProxy: load one (docker load), and name it in ERLMCP_HAPROXY_IMAGE"
+}
+
+# What can be missing is looked for before the long build.
 make_images() {
-    if [[ -n $build ]] || ! docker image inspect "$image" >/dev/null 2>&1; then
+    local said=''
+    has_image "$image" || build=1
+    [[ -z $build || -n ${ERLMCP_BIN:-} ]] || "$root/scripts/build.sh" --check
+    find_haproxy
+    if [[ -n $build ]]; then
+        [[ $base == scratch ]] || pull "$base" ||
+            die "ERLMCP_BASE_IMAGE=$base cannot be pulled (${said##*$'\n'}); to make a base image here, see $templates/make-image.sh --help"
         find_binary
         local context
         context=$(mktemp -d)
@@ -184,11 +235,6 @@ make_images() {
             die "the image cannot be built"
         }
         rm -rf "$context" "$context.log"
-    fi
-    if ! docker image inspect "$haproxy" >/dev/null 2>&1; then
-        say "pulling $haproxy ..."
-        docker pull --quiet "$haproxy" >/dev/null || die "$haproxy cannot be pulled; without a registry make it here:
-    sudo scripts/docker-bases.sh          or name another by ERLMCP_HAPROXY_IMAGE"
     fi
 }
 
@@ -250,10 +296,9 @@ make_files() {
 compose_file() {
     local n hosts="haproxy,$prefix.10${ERLMCP_ALLOWED_HOSTS:+,$ERLMCP_ALLOWED_HOSTS}" config='' mount=''
     for ((n = 1; n <= nodes; n++)); do hosts+=",node$n,$(address_of "$n")"; done
-    if [[ -n ${ERLMCP_CONFIG:-} ]]; then
-        [[ -f $ERLMCP_CONFIG ]] || die "ERLMCP_CONFIG=$ERLMCP_CONFIG is no file"
+    if [[ -n $config_file ]]; then
         config=$'\n'"  ERLMCP_CONFIG: /etc/erlmcp/cluster.toml"
-        mount=$'\n'"      - $(readlink -f "$ERLMCP_CONFIG"):/etc/erlmcp/cluster.toml:ro"
+        mount=$'\n'"      - $(quoted "$config_file:/etc/erlmcp/cluster.toml:ro")"
     fi
     cat <<YAML
 # Made by scripts/docker-cluster.sh; changes here are lost at its next start.
@@ -276,7 +321,7 @@ x-environment: &environment
 
 x-node: &node
   image: $image
-  labels: {erlmcp.data: "$data"}
+  labels: {erlmcp.data: $(quoted "$data")}
   command: ["start", "--init"]
   user: "$user"
   read_only: true
@@ -312,8 +357,8 @@ YAML
       ERLMCP_NODE_ID: "$n"
       ERLMCP_ADMIN_TOKEN_FILE: /var/lib/erlmcp/cluster$n/admin.token
     volumes:
-      - $data/cluster$n:/var/lib/erlmcp/cluster$n
-      - $data/cluster.secret:/run/erlmcp/cluster.secret:ro$mount
+      - $(quoted "$data/cluster$n:/var/lib/erlmcp/cluster$n")
+      - $(quoted "$data/cluster.secret:/run/erlmcp/cluster.secret:ro")$mount
     networks:
       net: {ipv4_address: $(address_of "$n")}
 YAML
@@ -340,7 +385,7 @@ YAML
       - "$publish:$ERLMCP_TCP_PORT:9100"
       - "$publish:$ERLMCP_STATS_PORT:9001"
     volumes:
-      - $data/haproxy.cfg:/usr/local/etc/haproxy/haproxy.cfg:ro
+      - $(quoted "$data/haproxy.cfg:/usr/local/etc/haproxy/haproxy.cfg:ro")
     networks:
       net: {ipv4_address: $prefix.10}
 
@@ -472,6 +517,7 @@ answers() {
 
 start() {
     need_engine
+    need_files
     need_own
     need_place
     lock

@@ -12,7 +12,7 @@
 #   --floor           the same with the smallest possible servers instead of a cluster, to compare
 #
 #   ERLMCP_NODES=     number of nodes; by default as many as the limit of open files asks for, at least 4
-#   ERLMCP_BIN=       program of the nodes, with erlmcp-load beside it; if empty, both are built (release)
+#   ERLMCP_BIN=       program of the nodes, with erlmcp-load beside it; if empty, both are built by scripts/build.sh
 #
 # With root it uses a network of its own, so that other programs neither disturb it nor are disturbed.
 # Exit codes: 0 nothing was lost; 1 a connection was lost or a request failed; 2 wrong usage; 3 it could not run.
@@ -76,7 +76,7 @@ if [[ -n $floor ]]; then
     say "$nodes of the smallest possible servers run"
 else
     start_cluster $((connections + beyond))
-    say "$nodes nodes run; these settings differ from config/cluster.toml:"
+    say "$nodes nodes run; these settings differ from the defaults:"
     settings | sed 's/^/  /'
 fi
 

@@ -13,6 +13,9 @@ own_network() {
     if [[ -n ${LOAD_OWN_NETWORK:-} ]]; then
         ip link set lo up
     elif unshare --net true 2>/dev/null; then
+        # The build may have to download crates.
+        find_programs
+        export ERLMCP_BIN
         LOAD_OWN_NETWORK=yes exec unshare --net "$0" "$@"
     else
         say "not root, so it uses the network of this machine"
@@ -34,16 +37,19 @@ plan_nodes() {
     ((available > needed)) || die "$connections clients need $needed MB of memory, and $available MB are free"
 }
 
-# Builds node and generator unless ERLMCP_BIN names them, and prepares a directory, ports and threads.
+# Builds node and generator unless ERLMCP_BIN names them.
+find_programs() {
+    command -v curl >/dev/null || die "curl is missing: install the package curl"
+    command -v ss >/dev/null || die "ss is missing: install the package iproute2"
+    [[ -n ${ERLMCP_BIN:-} ]] || ERLMCP_BIN=$("${root:?}/scripts/build.sh" erlmcp-node erlmcp-load)/erlmcp-node || exit 3
+}
+
+# Finds the programs, and prepares a directory, ports and threads.
 prepare() {
     cd "${root:?}" || exit
-    if [[ -z ${ERLMCP_BIN:-} ]]; then
-        say "building (cargo build --release) ..."
-        cargo build --release --quiet -p erlmcp-node -p erlmcp-load --bins || die "the build failed"
-        ERLMCP_BIN=${CARGO_TARGET_DIR:-$root/target}/release/erlmcp-node
-    fi
+    find_programs
     load=$(dirname "$(readlink -f "$ERLMCP_BIN")")/erlmcp-load
-    [[ -x $load ]] || die "$load is missing; build it with: cargo build --release"
+    [[ -x $load ]] || die "$load is missing; build it with: scripts/build.sh erlmcp-load"
     directory=$(mktemp -d)
     base=${ERLMCP_PORT_BASE:-8080}
     # The servers share the processors.
@@ -57,7 +63,7 @@ start_cluster() {
     local n pid
     export ERLMCP_BIN ERLMCP_NODES=$nodes ERLMCP_PORT_BASE=$base ERLMCP_RUNTIME_WORKER_THREADS=$threads
     export ERLMCP_DATA_DIR=$directory/data ERLMCP_LOG_DIR=$directory/logs
-    export ERLMCP_CONFIG=$root/config/cluster.toml:$root/config/bench.toml ERLMCP_CONNECTIONS_GLOBAL=$1
+    export ERLMCP_CONFIG=$root/config/bench.toml ERLMCP_CONNECTIONS_GLOBAL=$1
     has_cluster=yes
     scripts/start-cluster.sh start >"$directory/start.log" || {
         cat "$directory/start.log" >&2
@@ -69,8 +75,8 @@ start_cluster() {
     done
 }
 
-# Settings that differ from config/cluster.toml.
-settings() { "$ERLMCP_BIN" config show | awk 'NR > 1 && $NF !~ /(cluster.toml|default)$/ { print $1 " = " $2 }'; }
+# Settings that differ from the defaults.
+settings() { "$ERLMCP_BIN" config show | awk 'NR > 1 && $NF !~ /default$/ { print $1 " = " $2 }'; }
 
 # Starts as many of the smallest possible servers as there are nodes, for the transport $1 (tcp or http). $floors has
 # their processes, and $floor_targets their addresses.

@@ -3,6 +3,7 @@
 import collections
 import contextlib
 import json
+import os
 import pathlib
 import re
 import signal
@@ -13,7 +14,7 @@ import time
 import urllib.request
 
 ROOT = pathlib.Path(__file__).resolve().parent.parent
-RELEASE = ROOT / "target" / "release"
+RELEASE = ROOT / os.environ.get("CARGO_TARGET_DIR", "target") / os.environ.get("ERLMCP_PROFILE", "release")
 MODERN, LEGACY = "2026-07-28", "2025-11-25"
 META = {"io.modelcontextprotocol/protocolVersion": MODERN, "io.modelcontextprotocol/clientCapabilities": {}}
 VALGRIND = ["valgrind", "--fair-sched=yes"]
@@ -57,8 +58,9 @@ def node(program, upstream=None, under=(), config=""):
 
 
 def build():
-    """Builds the release programs, and returns the path of the node."""
-    subprocess.run(["cargo", "build", "--release", "-p", "erlmcp-node", "-p", "erlmcp-load"], cwd=ROOT, check=True)
+    """Builds the programs with the profile ERLMCP_PROFILE, and returns the path of the node."""
+    if subprocess.run([ROOT / "scripts/build.sh", "erlmcp-node", "erlmcp-load"], stdout=subprocess.DEVNULL).returncode:
+        sys.exit(1)
     return RELEASE / "erlmcp-node"
 
 

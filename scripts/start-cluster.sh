@@ -10,7 +10,8 @@
 #   ERLMCP_PORT_BASE=8080     first port: node N uses base+N-1 for clients
 #   ERLMCP_DATA_DIR=data      state of the nodes, clusterN for node N
 #   ERLMCP_LOG_DIR=logs/cluster   nodeN.log and nodeN.pid
-#   ERLMCP_BIN=               program to run; if empty, it is built (release)
+#   ERLMCP_BIN=               program to run; if empty, it is built
+#   ERLMCP_PROFILE=release    or dist, see scripts/build.sh
 #   ERLMCP_START_TIMEOUT_S=60 time limit for forming the cluster
 #   ERLMCP_STOP_TIMEOUT_S=30  time limit for stopping a node
 #
@@ -19,7 +20,7 @@
 set -euo pipefail
 
 usage() {
-    sed -n '2,15p' "$script" | sed 's/^# \{0,1\}//'
+    sed -n '2,16p' "$script" | sed 's/^# \{0,1\}//'
     echo "usage: start-cluster.sh start|stop|restart|rolling|status"
 }
 
@@ -106,14 +107,9 @@ find_binary() {
     if [[ -n $bin ]]; then
         [[ -x $bin ]] || die "ERLMCP_BIN=$bin is not executable"
     elif [[ ${1:-} == build ]]; then
-        command -v cargo >/dev/null || die "cargo is missing: install Rust (https://rustup.rs) or set ERLMCP_BIN"
-        say "building (cargo build --release) ..."
-        # On a terminal its progress is seen: the first build takes minutes.
-        if [[ -t 2 ]]; then quiet=(); else quiet=(--quiet); fi
-        cargo build --release "${quiet[@]}" --bin erlmcp-node || die "the build failed"
-        bin=${CARGO_TARGET_DIR:-$root/target}/release/erlmcp-node
+        bin=$(scripts/build.sh)/erlmcp-node
     else
-        bin=${CARGO_TARGET_DIR:-$root/target}/release/erlmcp-node
+        bin=${CARGO_TARGET_DIR:-$root/target}/${ERLMCP_PROFILE:-release}/erlmcp-node
         [[ -x $bin ]] || bin=
     fi
 }

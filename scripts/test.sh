@@ -1,89 +1,59 @@
 #!/usr/bin/env bash
-# All tests: end-to-end tests, then Rust tests. The last line has the numbers of passed and failed tests.
-# Exit codes: 0 all passed; 1 a test failed, or none ran.
-set -uo pipefail
+# All tests: those in Rust, then the end-to-end tests. The last lines say what was skipped and why, and how many passed.
+#
+# usage: test.sh           builds, and runs all tests
+#        test.sh --check   only checks that the tools for that are installed
+#
+#   CI=true   a test that lacks something (root, Docker, the conformance suite) fails, and is not skipped
+#
+# docs/testing.md shows how to run single tests.
+# Exit codes: 0 all passed; 1 a test failed, or a tool is missing; 2 wrong usage.
+set -euo pipefail
 
-root=$(dirname "$(dirname "$(readlink -f "${BASH_SOURCE[0]}")")")
-cd "$root" || exit 1
-export CARGO_TERM_COLOR=never
+case $#:${1:-} in
+    0: | 1:--check) ;;
+    1:-h | 1:--help) exec sed -n '2,/^# Exit/s/^# \{0,1\}//p' "$0" ;;
+    *)
+        echo "test: unknown argument \"$*\"; see $0 --help" >&2
+        exit 2
+        ;;
+esac
+cd "$(dirname "$(readlink -f "${BASH_SOURCE[0]}")")/.."
+export CARGO_TARGET_DIR=${CARGO_TARGET_DIR:-$PWD/target}
+scripts/build.sh --check
+tests/e2e/run.sh --check
+(($# == 0)) || exit 0
+tests/e2e/run.sh --install
 
-out=$(mktemp)
-beside=$(mktemp)
-computing=''
-trap 'rm -f "$out" "$beside"; [[ -z $computing ]] || kill -- "-$computing"' EXIT
-passed=0
-failed=0
+out=$(mktemp -d)
+trap 'rm -r "$out"' EXIT
+code=0
 
-# Runs a command, prints its output, and keeps it in $out.
-shown() {
-    printf '\n== %s\n' "$*"
-    "$@" 2>&1 | tee "$out"
-    return "${PIPESTATUS[0]}"
+printf '\n== Rust tests\n'
+cargo test --locked --workspace --no-run
+# Most tests wait for half of their time.
+export RUST_TEST_THREADS=${RUST_TEST_THREADS:-$((2 * $(nproc)))}
+# A test that cannot run on this machine adds a line to this file.
+SKIPPED_TESTS_FILE=$out/skipped cargo test --locked --workspace --no-fail-fast --quiet -- --color never 2>&1 | tee "$out/rust" || code=1
+printf '\n== end-to-end tests\n'
+tests/e2e/run.sh 2>&1 | tee "$out/python" || code=1
+
+# The sum of the numbers before the word $1 in the summaries of both runs.
+total() {
+    { grep -h '^test result:' "$out/rust"; grep -E '^=+ .* in [0-9.]+s' "$out/python" | tail -n 1; } |
+        grep -oE "[0-9]+ $1" | awk '{ n += $1 } END { print n + 0 }' || true
 }
-
-# The sum of all numbers that stand before the word $1 on lines that match $2.
-sum() {
-    { grep -E "$2" "$out" || true; } | grep -oE "[0-9]+ $1" | awk '{ n += $1 } END { print n + 0 }'
-}
-
-# Adds the counts of lines that match $2; a command that failed ($1) and counted no failure counts as one.
-count() {
-    local code=$1 pattern=$2 bad=0 word
-    for word in failed 'timed out' error; do
-        bad=$((bad + $(sum "$word" "$pattern")))
-    done
-    ((code == 0 || bad > 0)) || bad=1
-    passed=$((passed + $(sum passed "$pattern")))
-    failed=$((failed + bad))
-}
-
-# Most tests wait for half of their time. The shell command $1 gets that time, and no more: Linux divides processors
-# among sessions first (autogroup), so it has a session of its own with the lowest weight.
-start_in_idle_time() {
-    printf '\n== meanwhile: %s\n' "$1" >"$beside"
-    setsid chrt --idle 0 bash -c "{ echo 19 >/proc/self/autogroup; } 2>/dev/null; $1" >>"$beside" 2>&1 &
-    computing=$!
-}
-
-# Waits for that command, prints its output, and keeps it in $out.
-finish_idle_work() {
-    wait "$computing"
-    local code=$?
-    computing=''
-    tee "$out" <"$beside"
-    return "$code"
-}
-
-totals='^[0-9]+ passed, [0-9]+ failed$'
-built=${CARGO_TARGET_DIR:-$root/target}/debug/erlmcp-node
-end_to_end() {
-    ERLMCP_BIN=${ERLMCP_BIN:-$built} shown tests/e2e/run.sh "$@"
-    count $? "$totals"
-}
-
-# Without a test among the targets, cargo would build the dependencies with other features, and later once more.
-shown cargo build --quiet --workspace --bin erlmcp-node --test tidy || exit 1
-
-start_in_idle_time 'cargo build --quiet --workspace --tests --bins'
-end_to_end alone
-finish_idle_work || exit 1
-
-end_to_end latency
-
-start_in_idle_time "ERLMCP_BIN=${built@Q} tests/e2e/run.sh model; model=\$?; cargo test --quiet --workspace --doc && exit \$model"
-end_to_end stress parallel
-finish_idle_work
-count $? "^test result:|$totals"
-
-if cargo nextest --version >/dev/null 2>&1; then
-    # Most tests wait for something.
-    shown cargo nextest run --workspace --no-fail-fast --status-level fail --final-status-level fail \
-        --test-threads $((4 * $(nproc)))
-    count $? '^ *Summary '
-else
-    shown cargo test --workspace --all-targets --no-fail-fast
-    count $? '^test result:'
-fi
-
-printf '\n%s passed, %s failed\n' "$passed" "$failed"
-((failed == 0 && passed > 0))
+touch "$out/skipped"
+in_rust=$(wc -l <"$out/skipped")
+printf '\n== summary\n'
+{
+    sed 's/^/1 /' "$out/skipped"
+    sed -n 's/^SKIPPED \[\([0-9]*\)\] [^ ]* /\1 /p' "$out/python"
+} | awk '{ count = $1; $1 = ""; by[$0] += count } END { for (why in by) print by[why] " skipped:" why }' | sort -rn
+sed -n 's/^---- \(.*\) stdout ----$/failed: \1/p' "$out/rust"
+sed -nE 's/^(FAILED|ERROR) (tests[^ ]*).*/failed: \2/p' "$out/python"
+failed=$(($(total failed) + $(total error)))
+# A test program that crashes counts nothing.
+((code == 0 || failed > 0)) || failed=1
+echo "$(($(total passed) - in_rust)) passed, $(($(total skipped) + in_rust)) skipped, $failed failed"
+exit "$code"

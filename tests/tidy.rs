@@ -382,8 +382,9 @@ fn every_file_keeps_the_rules_of_the_house() {
 
 #[test]
 fn the_manifest_has_each_file_with_its_purpose() {
-    let mut files =
-        [".gitignore", ".config/nextest.toml", "data/README.md"].map(|file| root().join(file)).to_vec();
+    let hidden =
+        [".gitignore", ".cargo/config.toml", ".config/deny.toml", ".config/nextest.toml", "data/README.md"];
+    let mut files = hidden.map(|file| root().join(file)).to_vec();
     project_files(root(), &mut files);
     let text = |file: &PathBuf| {
         let path = file.strip_prefix(root()).unwrap().to_string_lossy().replace('\\', "/");

@@ -34,9 +34,9 @@ while (($#)); do
     esac
     shift
 done
+tests/e2e/run.sh --check
 if [[ -n ${ERLMCP_STRESS_FULL:-} && -z ${ERLMCP_BIN:-} ]]; then
-    echo "building (cargo build --release) ..."
-    cargo build --release --quiet -p erlmcp-node -p erlmcp-load --bins
-    export ERLMCP_BIN=${CARGO_TARGET_DIR:-$PWD/target}/release/erlmcp-node
+    ERLMCP_BIN=$(scripts/build.sh erlmcp-node erlmcp-load)/erlmcp-node
+    export ERLMCP_BIN
 fi
 exec tests/e2e/run.sh "$cases"

@@ -11,8 +11,8 @@ PAGES = ["status", "members", "connections", "throughput", "latency", "quota"]
 def test_every_node_reaches_every_other(whole, row):
     ids = list(whole.ids())
     for node in ids:
-        shown = {one["node"]: one["state"] for one in whole.status(node)["nodes"]}
-        assert sorted(shown) == ids and "gone" not in shown.values(), f"node {node} shows {shown}"
+        reached = lambda node=node: sorted(one["node"] for one in whole.status(node)["nodes"] if one["state"] != "gone")
+        wait_for(f"node {node} shows all nodes", lambda: reached() == ids)
     row(len(ids), len(ids), "", "each node has the figures of all")
 
 
@@ -33,7 +33,7 @@ def test_an_order_given_to_one_node_acts_on_all(whole, row):
             return report["open"]
 
         # A node that had no clients of late may have lent its part to others. It gets that back as clients come.
-        wait_for("the limit is used", lambda: admitted() >= limit * 0.9, seconds=20)
+        wait_for("the limit is used", lambda: admitted() >= limit * 0.9)
     finally:
         assert whole.cli("quota", "set", "--connections", str(before), "--url", whole.url(3)).returncode == 0
     row(clients, clients, "", f"never more than {limit} admitted, which is the limit")

@@ -11,14 +11,10 @@ def held(cluster, row, wanted, small, nodes=None):
     row(wanted, size, why, f"{report['connects_per_s']:.0f} admitted a second, p99 {report['p99_ms']:.1f} ms")
 
 
-@pytest.mark.parametrize("wanted", [100, 1_000, 10_000])
-def test_the_cluster_holds_clients(whole, row, wanted):
-    held(whole, row, wanted, 2_000)
+@pytest.mark.parametrize("wanted, small", [(100, 100), (1_000, 1_000), (10_000, 2_000), (100_000, 4_000)])
+def test_the_cluster_holds_clients(whole, row, wanted, small):
+    held(whole, row, wanted, small)
 
 
-def test_one_node_holds_a_quarter_of_the_limit(whole, row):
+def test_one_node_holds_clients(whole, row):
     held(whole, row, 25_000, 2_000, nodes=[1])
-
-
-def test_the_cluster_holds_as_many_as_its_limit(whole, row):
-    held(whole, row, 100_000, 4_000)

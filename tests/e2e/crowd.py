@@ -18,7 +18,7 @@ import threading
 import time
 
 import netns
-from node import MODERN_META
+from node import MODERN_META, TIMEOUT
 
 BODY = json.dumps(
     {
@@ -141,7 +141,7 @@ class Crowd(threading.Thread):
 
     def stop(self):
         self.is_over = True
-        self.join(10)
+        self.join(TIMEOUT)
         for clients in self.clients.values():
             for client in clients:
                 self.close(client)
@@ -305,7 +305,9 @@ class Watch(threading.Thread):
     def __init__(self, crowd, ports=None, namespace_of=None):
         super().__init__(daemon=True)
         self.crowd, self.ports, self.namespace_of = crowd, ports, namespace_of
-        self.counts, self.excluded = [], set()
+        self.counts = []
+        # node -> time from which its clients are not counted.
+        self.excluded = {}
         self.is_over = False
 
     def connections(self):
@@ -328,9 +330,12 @@ class Watch(threading.Thread):
         return sum(1 for _, of in pairs if of == node)
 
     def now(self):
-        # Taken first: the count of a node that is counted again from now on may be from before.
-        excluded = set(self.excluded)
-        return sum(count for node, count in self.count().items() if node not in excluded)
+        # A node is left out if it is excluded at any moment of the count, however long that takes.
+        before = dict(self.excluded)
+        by_node = self.count()
+        ended = time.monotonic()
+        excluded = {node for node, since in [*before.items(), *dict(self.excluded).items()] if since <= ended}
+        return sum(count for node, count in by_node.items() if node not in excluded)
 
     def run(self):
         while not self.is_over:
@@ -344,4 +349,4 @@ class Watch(threading.Thread):
 
     def stop(self):
         self.is_over = True
-        self.join(5)
+        self.join(TIMEOUT)

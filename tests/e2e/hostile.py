@@ -7,7 +7,6 @@ It is a single process, so it uses at most one processor.
 
 import collections
 import json
-import os
 import select
 import socket
 import sys
@@ -114,7 +113,7 @@ def in_session(session, method, params, message_id=1):
 
 
 def receive(own):
-    """(status, headers, body) of one answer with a length, or None."""
+    """(status, headers, body) of one answer, or None. A slow call of a session is answered in chunks, which stay framed."""
     text = b""
     try:
         while b"\r\n\r\n" not in text:
@@ -124,7 +123,8 @@ def receive(own):
             text += more
         head, _, body = text.partition(b"\r\n\r\n")
         fields = dict(line.lower().split(b": ", 1) for line in head.split(b"\r\n")[1:])
-        while len(body) < int(fields.get(b"content-length", b"0")):
+        is_chunked = b"transfer-encoding" in fields
+        while len(body) < int(fields.get(b"content-length", b"0")) or is_chunked and not body.endswith(b"0\r\n\r\n"):
             more = own.recv(65536)
             if not more:
                 return None
@@ -351,7 +351,6 @@ ATTACKS = [
 def main():
     name, port, seconds, rate = sys.argv[1:]
     work = {attack.__name__: attack for attack in [harmless, *ATTACKS]}[name]
-    os.nice(5)
     attack = Attack(int(port), float(seconds), float(rate))
     work(attack)
     print(json.dumps({"attack": name, "done": attack.done, "answers": attack.answers}))

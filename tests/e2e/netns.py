@@ -1,24 +1,19 @@
 """Nodes in separate network namespaces, so that a node can be cut off from the others while its clients still reach it.
 
-Each node has one link for clients and one to a hub for the other nodes. Needs root and iproute2.
+Each node has one link for clients and one to a hub for the other nodes. Tests that use it need the fixture `root`.
 """
 
 import contextlib
 import ctypes
 import os
-import shutil
 import subprocess
 
-from node import BINARY, NO_BALANCER, request, wait_for
+from node import BINARY, SETTINGS, request, wait_for
 
 # Nothing outside this machine sees them. Test processes that run side by side reach their nodes at addresses of their own.
 CLIENTS, PEERS = f"10.{80 + int(os.environ.get('PYTEST_XDIST_WORKER', 'gw0')[2:])}", "10.78.0"
 
 LIBC = ctypes.CDLL(None, use_errno=True)
-
-
-def can_run():
-    return os.geteuid() == 0 and shutil.which("ip") is not None
 
 
 def ip(*words, namespace=None):
@@ -95,7 +90,8 @@ class Apart:
             "ERLMCP_HTTP_LISTEN": f"{self.address(node)}:8080",
             "ERLMCP_PEER_LISTEN": f"{PEERS}.{node}:9200",
             "ERLMCP_CONNECTIONS_INSECURE": "true",
-            **NO_BALANCER,
+            "ERLMCP_CONFIG": os.devnull,
+            **SETTINGS,
         }
         return clean | own | self.extra_environment
 
@@ -114,7 +110,7 @@ class Apart:
         self.processes[node] = subprocess.Popen(command, env=self.environment(node), stdout=log, stderr=log)
 
     def wait_ready(self, node):
-        wait_for(f"node {node} ready", lambda: request(f"{self.url(node)}/readyz", timeout=2)[0] == 200, 30)
+        wait_for(f"node {node} ready", lambda: request(f"{self.url(node)}/readyz")[0] == 200)
 
     def kill(self, node):
         self.processes[node].kill()

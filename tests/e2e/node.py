@@ -1,9 +1,10 @@
 """Nodes and clusters as users start them: real processes, the shipped script, free ports, separate directories.
 
-There are no fixed pauses: `wait_for` checks a condition until it holds or its time is up.
+Tests assert outcomes: `wait_for` checks a condition until it holds, and every wait has the same generous timeout.
 """
 
 import contextlib
+import http.client
 import json
 import os
 import random
@@ -17,29 +18,55 @@ import urllib.request
 from pathlib import Path
 
 ROOT = Path(__file__).resolve().parents[2]
-BINARY = Path(os.environ.get("ERLMCP_BIN", ROOT / "target" / "debug" / "erlmcp-node")).resolve()
+DEBUG = ROOT / os.environ.get("CARGO_TARGET_DIR", "target") / "debug"
+BINARY = Path(os.environ.get("ERLMCP_BIN") or DEBUG / "erlmcp-node").resolve()
 SCRIPT = ROOT / "scripts" / "start-cluster.sh"
-# No load balancer has to notice that a node stops, and tests call the tools of the node beside those of upstreams.
-NO_BALANCER = {"ERLMCP_DRAIN_NOTICE_MS": "0", "ERLMCP_ADMIN_TOOLS": "true"}
+# Seconds for anything that a test waits for. Only a failing test gets there. It is below the node's own time limits for calls.
+TIMEOUT = 60
+# Seconds for a program that waits for many things, one after another.
+RUN_TIMEOUT = 10 * TIMEOUT
+SETTINGS = {
+    # No load balancer has to notice that a node stops.
+    "ERLMCP_DRAIN_NOTICE_MS": "0",
+    # Tests call the tools of the node beside those of upstreams.
+    "ERLMCP_ADMIN_TOOLS": "true",
+    # A node is ready once its upstreams have started, however slow the machine is.
+    "ERLMCP_GATEWAY_START_WAIT_MS": "600000",
+}
 
 
-def wait_for(what, claim, seconds=60.0, every=None):
+def need(is_there, reason):
+    """Skips the test unless `is_there`. In CI the test fails instead."""
+    if not is_there:
+        import pytest
+
+        (pytest.fail if os.environ.get("CI") else pytest.skip)(reason)
+
+
+def program(name):
+    """Path of another program of the workspace: beside the node, or else that of the debug build."""
+    found = next((folder / name for folder in (BINARY.parent, DEBUG) if (folder / name).exists()), None)
+    assert found, f"{name} is missing; build it: cargo build --workspace"
+    return found
+
+
+def wait_for(what, claim, every=None):
     """Returns what `claim` returns once it is truthy; an exception of its own counts as "not yet".
 
     `every` is the pause between two checks in seconds. By default it grows from 0.02 to 0.1, which saves processor time.
     """
     begun = time.monotonic()
-    end = begun + seconds
+    end = begun + TIMEOUT
     last = None
     while time.monotonic() < end:
         try:
             last = claim()
             if last:
                 return last
-        except (OSError, ValueError, KeyError, urllib.error.URLError) as error:
+        except (OSError, ValueError, KeyError, http.client.HTTPException) as error:
             last = error
         time.sleep(every or min(0.1, 0.02 + (time.monotonic() - begun) / 20))
-    raise AssertionError(f"{what}: not within {seconds} s; last seen: {last!r}")
+    raise AssertionError(f"{what}: not within {TIMEOUT} s; last seen: {last!r}")
 
 
 # Bases of this process. A node that was just started may not have its ports yet.
@@ -71,7 +98,7 @@ def is_free(port):
             return False
 
 
-def request(url, body=None, headers=None, method=None, timeout=10):
+def request(url, body=None, headers=None, method=None, timeout=TIMEOUT):
     """(status, headers, body) of one HTTP exchange, error statuses included."""
     data = json.dumps(body).encode() if isinstance(body, (dict, list)) else body
     call = urllib.request.Request(url, data=data, headers=headers or {}, method=method)
@@ -82,11 +109,10 @@ def request(url, body=None, headers=None, method=None, timeout=10):
         return error.code, error.headers, error.read()
 
 
-def prometheus(program):
+def prometheus(name):
     """Path of a program of Prometheus, installed or fetched by run.sh."""
-    fetched = ROOT / "target" / "prometheus" / "usr" / "bin" / program
-    found = shutil.which(program) or (str(fetched) if fetched.exists() else None)
-    assert found, f"{program} is missing; install prometheus, or run tests/e2e/run.sh --install where there is apt-get"
+    found = shutil.which(name) or shutil.which(name, path=ROOT / "target" / "prometheus" / "usr" / "bin")
+    need(found, "no Prometheus: install it, or fetch it with tests/e2e/run.sh --install")
     return found
 
 
@@ -114,7 +140,7 @@ def tool_request(name, arguments):
     return json.dumps(body), headers
 
 
-def call_tool(base_url, name, arguments, timeout=10):
+def call_tool(base_url, name, arguments, timeout=TIMEOUT):
     """One modern tools/call; returns its `result`."""
     body, headers = tool_request(name, arguments)
     status, _, text = request(f"{base_url}/mcp", body.encode(), headers, timeout=timeout)
@@ -140,7 +166,7 @@ class Node:
         own = {
             "ERLMCP_PORT_BASE": str(self.base),
             "ERLMCP_DATA_DIR": str(self.directory / "data"),
-            **NO_BALANCER,
+            **SETTINGS,
         }
         return clean | own | self.extra_environment
 
@@ -148,9 +174,9 @@ class Node:
         config = ["--config", str(self.config)] if self.config else []
         return [str(BINARY), *words, *config]
 
-    def run(self, *words, timeout=30):
+    def run(self, *words):
         return subprocess.run(
-            self.command(*words), env=self.environment(), cwd=self.directory, capture_output=True, text=True, timeout=timeout
+            self.command(*words), env=self.environment(), cwd=self.directory, capture_output=True, text=True, timeout=TIMEOUT
         )
 
     def init(self, *words):
@@ -169,26 +195,26 @@ class Node:
         )
         return self
 
-    def wait_ready(self, seconds=60.0):
+    def wait_ready(self):
         def ready():
             assert self.process.poll() is None, f"the node ended: {self.log_text()}"
             return request(f"{self.url}/readyz")[0] == 200
 
-        wait_for(f"node {self.node} ready", ready, seconds)
+        wait_for(f"node {self.node} ready", ready)
         return self
 
     def log_text(self):
         return (self.directory / f"node{self.node}.log").read_text(errors="replace")
 
-    def stop(self, seconds=20):
+    def stop(self):
         if self.process is not None and self.process.poll() is None:
             self.process.terminate()
             try:
-                self.process.wait(seconds)
+                self.process.wait(TIMEOUT)
             except subprocess.TimeoutExpired:
                 self.process.kill()
                 self.process.wait()
-                raise AssertionError(f"did not stop within {seconds} s: {self.log_text()}") from None
+                raise AssertionError(f"did not stop within {TIMEOUT} s: {self.log_text()}") from None
         return self.process.returncode if self.process else None
 
 
@@ -211,15 +237,15 @@ class Cluster:
             "ERLMCP_PORT_BASE": str(self.base),
             "ERLMCP_DATA_DIR": str(self.directory / "data"),
             "ERLMCP_LOG_DIR": str(self.directory / "logs"),
-            **NO_BALANCER,
+            # Not config/cluster.toml, which users edit.
+            "ERLMCP_CONFIG": str(self.config or os.devnull),
+            **SETTINGS,
         }
-        if self.config:
-            own["ERLMCP_CONFIG"] = str(self.config)
         return clean | own | self.extra_environment
 
-    def script(self, verb, timeout=90):
+    def script(self, verb):
         done = subprocess.run(
-            [str(SCRIPT), verb], env=self.environment(), cwd=self.directory, capture_output=True, text=True, timeout=timeout
+            [str(SCRIPT), verb], env=self.environment(), cwd=self.directory, capture_output=True, text=True, timeout=RUN_TIMEOUT
         )
         assert done.returncode == 0, f"{verb}: {done.returncode}\n{done.stdout}\n{done.stderr}"
         return done.stdout
@@ -230,8 +256,8 @@ class Cluster:
     def url(self, node):
         return f"http://localhost:{self.base + node - 1}"
 
-    def status(self, node, timeout=2):
-        return json.loads(request(f"{self.url(node)}/cluster/status", timeout=timeout)[2])
+    def status(self, node):
+        return json.loads(request(f"{self.url(node)}/cluster/status")[2])
 
     def pid(self, node):
         """The process that listens on the node's HTTP port, asked from outside."""
@@ -262,18 +288,18 @@ class Cluster:
         views = {self.status(node)["leader"] for node in among or self.ids()}
         return views.pop() if len(views) == 1 else None
 
-    def wait_another_leads(self, than, among, seconds):
-        """The node on which all of `among` agree once it is not `than`; asked often, as callers measure the time."""
+    def wait_another_leads(self, than, among):
+        """The node on which all of `among` agree once it is not `than`."""
 
         def another():
             now = self.leader(among=among)
             return now if now not in (None, than) else None
 
-        return wait_for(f"another leader than node {than}", another, seconds, every=0.01)
+        return wait_for(f"another leader than node {than}", another, every=0.02)
 
-    def cli(self, *words, timeout=30):
+    def cli(self, *words):
         return subprocess.run(
-            [str(BINARY), *words], env=self.environment(), cwd=self.directory, capture_output=True, text=True, timeout=timeout
+            [str(BINARY), *words], env=self.environment(), cwd=self.directory, capture_output=True, text=True, timeout=TIMEOUT
         )
 
     def log_text(self, node):
@@ -287,7 +313,7 @@ def running(cluster):
         yield cluster
     finally:
         cluster.resume()
-        subprocess.run([str(SCRIPT), "stop"], env=cluster.environment(), cwd=cluster.directory, capture_output=True, timeout=60)
+        subprocess.run([str(SCRIPT), "stop"], env=cluster.environment(), cwd=cluster.directory, capture_output=True, timeout=RUN_TIMEOUT)
 
 
 def is_zombie(pid):

@@ -1,65 +1,55 @@
 #!/usr/bin/env bash
-# The end-to-end tests: builds the binaries, makes a Python environment under target/, runs pytest.
-#   tests/e2e/run.sh                            all groups
-#   tests/e2e/run.sh GROUP...                   alone, latency, stress, parallel, model; see docs/testing.md
-#   tests/e2e/run.sh tests/e2e/test_limit.py    pytest with these arguments, one test after another
-#   tests/e2e/run.sh --install                  only makes the Python environment and fetches Prometheus
-# ERLMCP_BIN names another binary to test. E2E_WORKERS: how many files of the group parallel run at a time (3, at most 4).
+# The end-to-end tests: makes a Python environment below target/, builds the programs, runs pytest.
+#
+# usage: run.sh                            all tests, some files at a time
+#        run.sh tests/e2e/test_limit.py    pytest with these arguments, one test after another
+#        run.sh --check                    only checks that the tools are installed
+#        run.sh --install                  makes the Python environment, and fetches Prometheus
+#
+#   ERLMCP_BIN=   the node to test, with erlmcp-load beside it; if empty, all programs are built
+#
+# Exit codes: those of pytest; 1 also if a tool is missing.
 set -euo pipefail
-here=$(dirname "$(readlink -f "${BASH_SOURCE[0]}")")
-cd "$here/../.."
+
+case ${1:-} in -h | --help) exec sed -n '2,/^# Exit/s/^# \{0,1\}//p' "$0" ;; esac
+cd "$(dirname "$(readlink -f "${BASH_SOURCE[0]}")")/../.."
+export CARGO_TARGET_DIR=${CARGO_TARGET_DIR:-$PWD/target}
+
+die() {
+    printf 'test: %s\n' "$1" >&2
+    exit 1
+}
+
+python3 -c 'import sys; assert sys.version_info >= (3, 11)' 2>/dev/null ||
+    die "Python 3.11 or later is missing: install the packages python3 and python3-venv"
+python3 -c 'import ensurepip, venv' 2>/dev/null || die "Python's module venv is missing: install the package python3-venv"
+for tool in curl:curl ss:iproute2 pgrep:procps; do
+    command -v "${tool%:*}" >/dev/null || die "${tool%:*} is missing: install the package ${tool#*:}"
+done
+[[ ${1:-} != --check ]] || exit 0
+[[ -n ${ERLMCP_BIN:-} || ${1:-} == --install ]] || scripts/build.sh --check
 
 venv=$PWD/target/venv
-# Python compiles a module at its first use, and keeps the result. Most of the installed ones are never used.
-unset PYTHONDONTWRITEBYTECODE
-# One installation at a time.
-mkdir -p target
-exec 9>target/install.lock
-flock 9
 if ! cmp -s tests/e2e/requirements.txt "$venv/.installed"; then
+    echo "installing the Python packages of the tests into target/venv ..."
     python3 -m venv "$venv"
-    "$venv/bin/python" -m pip install --quiet --no-compile --disable-pip-version-check -r tests/e2e/requirements.txt
+    "$venv/bin/python" -m pip install --quiet --disable-pip-version-check -r tests/e2e/requirements.txt
     cp tests/e2e/requirements.txt "$venv/.installed"
 fi
-# The programs of Prometheus read the metrics as operators do. The package is only unpacked, as its installation would
-# start a service.
-if ! command -v promtool >/dev/null && [[ ! -x target/prometheus/usr/bin/promtool ]] && command -v apt-get >/dev/null; then
-    fetched=$(mktemp -d)
-    fetch() { (cd "$fetched" && apt-get download -qq prometheus) >/dev/null 2>&1; }
-    fetch || { { apt-get update -qq || sudo -n apt-get update -qq; } >/dev/null 2>&1 && fetch; } || true
-    if ls "$fetched"/prometheus_*.deb >/dev/null 2>&1; then dpkg -x "$fetched"/prometheus_*.deb target/prometheus; fi
-    rm -r "$fetched"
+if [[ ${1:-} == --install ]]; then
+    # Prometheus reads the metrics as it does for operators. Without it, its tests are skipped.
+    command -v promtool >/dev/null || [[ -x target/prometheus/usr/bin/promtool ]] ||
+        scripts/unpack-packages.sh target/prometheus prometheus || true
+    exit 0
 fi
-exec 9>&-
-if [[ ${1:-} == --install ]]; then exit; fi
 
 if [[ -z ${ERLMCP_BIN:-} ]]; then
-    cargo build --quiet --workspace --bins --test tidy
-    export ERLMCP_BIN=${CARGO_TARGET_DIR:-$PWD/target}/debug/erlmcp-node
+    # With a test among the targets, the dependencies have the features of `cargo test` and are not built twice.
+    cargo build --locked --workspace --bins --test tidy
+    export ERLMCP_BIN=$CARGO_TARGET_DIR/debug/erlmcp-node
 fi
 
-out=$(mktemp)
-trap 'rm -f "$out"' EXIT
-code=0
-run() { "$venv/bin/python" -m pytest -p no:cacheprovider "$@" 2>&1 | tee -a "$out" || code=$?; }
-(($#)) || set -- alone latency stress parallel model
-while (($#)); do
-    case $1 in
-        alone) run -s --durations=15 -m "alone and not latency" tests/e2e ;;
-        latency) run -s --durations=5 -m latency tests/e2e ;;
-        stress) run -s --durations=5 tests/cluster_stress ;;
-        parallel) run -n "${E2E_WORKERS:-3}" --dist loadfile --no-loadscope-reorder --durations=15 -m "not (alone or latency or computes)" tests/e2e ;;
-        model) run --durations=2 -m computes tests/e2e ;;
-        *)
-            run -s --durations=5 "$@"
-            break
-            ;;
-    esac
-    shift
-done
-of() { { grep -E '^=+ .* in [0-9.]+' "$out" | grep -oE "[0-9]+ $1" || true; } | awk '{ n += $1 } END { print n + 0 }'; }
-passed=$(of passed)
-failed=$(($(of failed) + $(of error)))
-if ((code != 0 && failed == 0)); then failed=1; fi
-echo "$passed passed, $failed failed"
-exit "$code"
+(($# == 0)) || exec "$venv/bin/python" -m pytest -s "$@"
+# Most tests wait for half of their time. Each worker has a range of ports, and there are four of them.
+workers=$(($(nproc) < 3 ? $(nproc) + 1 : 4))
+exec "$venv/bin/python" -m pytest -n "$workers" --dist loadfile --no-loadscope-reorder --durations=10 tests/e2e tests/cluster_stress

@@ -13,17 +13,23 @@ SOURCE = r"""
 #include <time.h>
 #include <unistd.h>
 
+static long now_ms(void) {
+    struct timespec now;
+    clock_gettime(CLOCK_MONOTONIC, &now);
+    return now.tv_sec * 1000 + now.tv_nsec / 1000000;
+}
+
 static void wait_for_disk(void) {
     const char *path = getenv("SLOW_SYNC");
     const struct timespec step = {0, 5 * 1000 * 1000};
-    for (long waited = 0; path; waited += 5) {
+    for (long began = now_ms(); path;) {
         long wanted = 0;
         FILE *file = fopen(path, "r");
         if (file) {
             if (fscanf(file, "%ld", &wanted) != 1) wanted = 0;
             fclose(file);
         }
-        if (waited >= wanted) return;
+        if (now_ms() - began >= wanted) return;
         nanosleep(&step, NULL);
     }
 }

@@ -10,7 +10,7 @@ import sys
 import threading
 
 import pytest
-from node import BINARY, ROOT, tool_request
+from node import BINARY, ROOT, RUN_TIMEOUT, TIMEOUT, tool_request
 
 PARTS = ["a", "é", "😀", "{[", "]}", r"\"", r"\\", r"\n", r"\u0000", r"\ud83d\ude00", "x" * 90]
 IDS = ["0", "-7", "7.0", "123456789012345678901234567890", '""', r'"\u0041\"é"']
@@ -21,8 +21,8 @@ def test_an_idle_connection_of_each_kind_keeps_no_buffers():
     environment = {key: value for key, value in os.environ.items() if not key.startswith("ERLMCP_")}
     # The allocator returns free memory at once, not within ten seconds.
     environment["_RJEM_MALLOC_CONF"] = "dirty_decay_ms:0,tcache:false"
-    command += ["--connections", "500", "--settle", "1.5", "--at-once"]
-    (figures,) = json.loads(subprocess.check_output(command, env=environment, timeout=200))
+    command += ["--connections", "500", "--settle", "4", "--at-once"]
+    (figures,) = json.loads(subprocess.check_output(command, env=environment, timeout=RUN_TIMEOUT))
     sizes = [size for name, size in figures.items() if name.endswith("KB each")]
     print(figures)
     # With its buffers a connection takes more than 8 KB. The bound leaves room for the noise of so few connections.
@@ -73,7 +73,7 @@ def test_random_arguments_and_results_cross_the_node_byte_for_byte(new_node, mir
     config = tmp_path / "node.toml"
     config.write_text(f'[http]\nbody_bytes_max = 6000000\n[[upstream]]\nname = "up"\nprefix = "up"\nurl = "{mirror}"\n')
     node = new_node(config=config).start("--init").wait_ready()
-    client, chance = http.client.HTTPConnection("localhost", node.base, timeout=60), random.Random(1)
+    client, chance = http.client.HTTPConnection("localhost", node.base, timeout=TIMEOUT), random.Random(1)
     template, headers = tool_request("up__mirror", {"value": "VALUE"})
     extremes = 3 * ["[" * 60 + "]" * 60] + 3 * ['"' + "".join(PARTS) * 40_400 + '"']
     for sent in [value(chance) for _ in range(150)] + extremes:

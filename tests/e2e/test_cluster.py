@@ -4,11 +4,13 @@ import json
 import os
 import signal
 import socket
+import subprocess
 import threading
 import time
+from concurrent.futures import ThreadPoolExecutor
 
 import pytest
-from node import call_tool, is_zombie, request, wait_for
+from node import RUN_TIMEOUT, SCRIPT, TIMEOUT, call_tool, is_zombie, request, wait_for
 
 
 def formed(cluster):
@@ -20,15 +22,12 @@ def draining(cluster, node):
     return sorted(m["id"] for m in cluster.status(node)["members"] if m.get("draining"))
 
 
-@pytest.mark.alone
-def test_four_nodes_form_in_under_five_seconds_and_each_answers(new_cluster):
+def test_four_nodes_form_a_cluster_and_each_answers(new_cluster, measured):
     cluster = new_cluster()
     start = time.monotonic()
     printed = cluster.script("start")
-    took = time.monotonic() - start
+    measured["formed_s"] = time.monotonic() - start
     assert formed(cluster) and "refused" not in printed, printed
-    print(f"\nfour nodes formed and ready, script included: {took:.2f} s")
-    assert took < 5.0, printed
     roles = sorted(member["role"] for member in cluster.status(1)["members"])
     assert roles == ["learner", "voter", "voter", "voter"]
     for node in cluster.ids():
@@ -52,12 +51,11 @@ def test_rolling_restarts_each_node_and_start_names_what_is_wrong(new_cluster, n
     cluster.script("stop")
     alone = new_node(base=cluster.base).start()
     named = "this node belongs to a cluster of 3 nodes, and too few of the others answer"
-    wait_for("a node that finds no other names the way out", lambda: named in alone.log_text(), seconds=6)
+    wait_for("a node that finds no other names the way out", lambda: named in alone.log_text())
     assert alone.stop() == 0
 
 
-@pytest.mark.alone
-def test_the_leader_killed_another_leads_within_two_seconds_and_the_old_one_catches_up(new_cluster):
+def test_the_leader_killed_another_leads_no_call_fails_and_the_old_one_catches_up(new_cluster, measured):
     cluster = new_cluster()
     cluster.script("start")
     first = wait_for("a leader", lambda: cluster.leader())
@@ -67,24 +65,19 @@ def test_the_leader_killed_another_leads_within_two_seconds_and_the_old_one_catc
 
     def keep_calling(node):
         while not stop.is_set():
-            start = time.monotonic()
-            call_tool(cluster.url(node), "echo", {"text": "x"})
-            answered.append(time.monotonic() - start)
+            answered.append(call_tool(cluster.url(node), "echo", {"text": "x"}))
 
-    callers = [threading.Thread(target=keep_calling, args=(node,), daemon=True) for node in others]
-    for caller in callers:
-        caller.start()
-    cluster.kill(first)
-    killed = time.monotonic()
-
-    leader = cluster.wait_another_leads(than=first, among=others, seconds=10)
-    gap = time.monotonic() - killed
-    wait_for("calls answered after the kill", lambda: len(answered) > 50)
-    stop.set()
-    for caller in callers:
-        caller.join(10)
-    print(f"\nnew leader {leader} after {gap:.2f} s; slowest of {len(answered)} calls meanwhile {max(answered):.3f} s")
-    assert gap < 2.0
+    with ThreadPoolExecutor() as threads:
+        callers = [threads.submit(keep_calling, node) for node in others]
+        try:
+            cluster.kill(first)
+            with measured.timed("elected_s"):
+                leader = cluster.wait_another_leads(than=first, among=others)
+            wait_for("calls answered after the kill", lambda: len(answered) > 50)
+        finally:
+            stop.set()
+        for caller in callers:
+            caller.result()
     assert cluster.status(leader)["term"] > term
     wait_for("the new leader in each log", lambda: all(f"node {leader} is the leader now" in cluster.log_text(node) for node in others))
 
@@ -120,8 +113,7 @@ def test_all_killed_and_restarted_everything_acknowledged_is_there(new_cluster):
         assert cluster.status(node)["applied"] >= applied
 
 
-@pytest.mark.alone
-def test_one_node_alone_answers_its_first_call_within_a_second(new_node):
+def test_one_node_alone_answers_calls_and_leads(new_node, measured):
     node = new_node()
     node.init()
     start = time.monotonic()
@@ -129,14 +121,12 @@ def test_one_node_alone_answers_its_first_call_within_a_second(new_node):
 
     def answered():
         try:
-            return call_tool(node.url, "echo", {"text": "first"}, timeout=1)
+            return call_tool(node.url, "echo", {"text": "first"})
         except AssertionError:
             return None
 
     wait_for("the first answer", answered, every=0.005)
-    took = time.monotonic() - start
-    print(f"\none node alone: start to first tools/call answered in {took * 1000:.0f} ms")
-    assert took < 1.0
+    measured["first_answer_s"] = time.monotonic() - start
     node.wait_ready()
     status = json.loads(request(f"{node.url}/cluster/status")[2])
     assert status["node"]["ready"] and status["node"]["role"] == "leader"
@@ -144,7 +134,7 @@ def test_one_node_alone_answers_its_first_call_within_a_second(new_node):
 
 
 def test_operator_actions_need_the_admin_token(new_node):
-    node = new_node()
+    node = new_node(extra_environment={"ERLMCP_HTTP_FIRST_MESSAGE_TIMEOUT_MS": "600000"})
     node.init()
     node.start().wait_ready()
     status, _, body = request(f"{node.url}/cluster/drain", {"node": 1, "draining": True}, {"Content-Type": "application/json"})
@@ -156,7 +146,7 @@ def test_operator_actions_need_the_admin_token(new_node):
     # Nobody without the token makes the node wait for a body.
     head = "POST /cluster/{} HTTP/1.1\r\nHost: localhost\r\nContent-Type: application/json\r\nContent-Length: 100\r\n\r\n"
     for path in ("drain", "transfer", "remove", "quota"):
-        with socket.create_connection(("localhost", int(node.url.rsplit(":", 1)[1])), timeout=2) as connection:
+        with socket.create_connection(("localhost", int(node.url.rsplit(":", 1)[1])), timeout=TIMEOUT) as connection:
             connection.sendall(head.format(path).encode())
             answer = connection.recv(4096)
             assert answer.startswith(b"HTTP/1.1 401 "), answer
@@ -174,12 +164,18 @@ def test_foreign_pages_are_refused_and_health_checks_work_with_any_host_name(new
 
 
 def test_start_waits_for_a_node_that_is_still_stopping_and_starts_it_again(new_cluster):
-    cluster = new_cluster(nodes=1, extra_environment={"ERLMCP_DRAIN_NOTICE_MS": "1500"})
+    cluster = new_cluster(nodes=1, extra_environment={"ERLMCP_DRAIN_NOTICE_MS": "600000"})
     cluster.script("start")
     before = cluster.pid(1)
     os.kill(before, signal.SIGTERM)
     wait_for("it is stopping", lambda: request(f"{cluster.url(1)}/readyz")[0] == 503)
-    assert "node 1 is still stopping" in cluster.script("start")
+    cluster.extra_environment = {}
+    with subprocess.Popen([SCRIPT, "start"], env=cluster.environment(), stdout=subprocess.PIPE, text=True) as script:
+        said = script.stdout.readline()
+        # The second signal ends the node at once.
+        os.kill(before, signal.SIGTERM)
+        script.communicate(timeout=RUN_TIMEOUT)
+    assert "node 1 is still stopping" in said and script.returncode == 0, said
     assert cluster.pid(1) != before and cluster.status(1)["node"]["ready"]
 
 

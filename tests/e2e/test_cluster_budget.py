@@ -1,6 +1,6 @@
 """A budget of 1,000 messages a second for four nodes, each with more clients than that: what the clients count.
 
-Each phase takes 2 s, too short for exact bars on a busy machine; `ERLMCP_BUDGET_S=30` is the long form, which has them.
+Each phase takes 2 s; `ERLMCP_BUDGET_S=30` is the long form. How much of the budget the clients get is checked in tests/bench.
 """
 
 import json
@@ -14,28 +14,22 @@ import pytest
 
 import netns
 from crowd import REQUEST
-from node import request
-
-pytestmark = pytest.mark.alone
+from node import request, wait_for
 
 SECONDS = float(os.environ.get("ERLMCP_BUDGET_S", "2"))
 RATE, BURST = 1_000, 100
-# Parts of the budget that clients get at all nodes, and at one node alone.
-AT_ALL, AT_ONE = (0.97, 0.9) if SECONDS >= 10 else (0.95, 0.8)
 # A refused client waits for 100 ms, in which the whole burst comes back: few clients would leave some of it unused.
 CLIENTS = 160
-# Clients that have not run for this long were stopped by the machine.
-STALL_S = 0.05
 
 
 class Flood(threading.Thread):
-    """Clients that send a call as soon as the one before is answered, and count the results by node."""
+    """Clients that send a call as soon as the one before is answered, and count the results."""
 
     def __init__(self, addresses):
         super().__init__(daemon=True)
         self.addresses, self.wanted, self.ends = addresses, set(), False
-        self.passed = dict.fromkeys(addresses, 0)
-        self.stalled_s = 0
+        # When each client sent its last call, and when each call that had a result was sent.
+        self.sent, self.passed = {}, []
 
     def is_wanted(self, key):
         node, number = key
@@ -53,11 +47,9 @@ class Flood(threading.Thread):
                         one.connect_ex(self.addresses[node])
                         waiting.register(one, selectors.EVENT_WRITE, key)
             end = time.monotonic() + 0.1
-            while (began := time.monotonic()) < end:
+            while time.monotonic() < end:
                 for ready, events in waiting.select(0.01):
                     self.step(waiting, sockets, ready.fileobj, ready.data, events)
-                if (took := time.monotonic() - began) >= STALL_S:
-                    self.stalled_s += took
 
     def step(self, waiting, sockets, one, key, events):
         try:
@@ -65,9 +57,11 @@ class Flood(threading.Thread):
                 answer = one.recv(65_536)
                 if not answer:
                     raise ConnectionResetError
-                self.passed[key[0]] += answer.startswith(b"HTTP/1.1 200")
+                if answer.startswith(b"HTTP/1.1 200"):
+                    self.passed.append(self.sent[key])
             if not self.is_wanted(key):
                 raise ConnectionResetError
+            self.sent[key] = time.monotonic()
             one.send(REQUEST)
             waiting.modify(one, selectors.EVENT_READ, key)
         except OSError:
@@ -75,16 +69,17 @@ class Flood(threading.Thread):
             one.close()
             del sockets[key]
 
-    def count(self, seconds):
-        """Waits so long. Returns the results by node, the seconds that really passed, and those in which the clients were stopped."""
-        before, stalled_before, began = dict(self.passed), self.stalled_s, time.monotonic()
-        time.sleep(seconds)
-        by_node = {node: passed - before[node] for node, passed in self.passed.items()}
-        return by_node, time.monotonic() - began, self.stalled_s - stalled_before
+    def count(self):
+        """Waits for a phase. Returns its seconds, its results, and how many of them belong to calls that were also sent in it."""
+        before, began = len(self.passed), time.monotonic()
+        time.sleep(SECONDS)
+        wait_for("a result", lambda: self.passed and self.passed[-1] >= began)
+        results = self.passed[before:]
+        return time.monotonic() - began, len(results), sum(sent >= began for sent in results)
 
 
-@pytest.mark.skipif(not netns.can_run(), reason="network namespaces need root and iproute2")
-def test_four_nodes_share_a_budget_of_messages_whatever_fails(tmp_path):
+@pytest.mark.usefixtures("root")
+def test_four_nodes_never_exceed_a_budget_of_messages_whatever_fails(tmp_path, measured):
     settings = {"ERLMCP_BUDGET_MESSAGES_PER_SECOND": str(RATE), "ERLMCP_QUOTA_LEASE_MS": "3000"}
     cluster = netns.Apart(tmp_path, extra_environment=settings)
     flood = Flood({node: (cluster.address(node), 8080) for node in cluster.ids()})
@@ -92,47 +87,42 @@ def test_four_nodes_share_a_budget_of_messages_whatever_fails(tmp_path):
     def status(node):
         return json.loads(request(f"{cluster.url(node)}/cluster/status")[2])
 
-    def counted(what, least, seconds=SECONDS):
-        by_node, took, stalled = flood.count(seconds)
-        passed = sum(by_node.values())
-        # Clients that send nothing cannot use the budget. At most a quarter of the time is excused.
-        ran = took - min(stalled, took / 4)
-        print(f"{what}: {passed / took:.0f} a second, by node {by_node}; clients ran {ran:.2f} s of {took:.2f}")
-        assert least * RATE * ran <= passed <= RATE * took + BURST, what
+    def counted(what):
+        took, results, admitted = flood.count()
+        measured[what] = results / took / RATE
+        assert admitted <= RATE * took + BURST, f"{what}: {admitted} calls in {took:.2f} s"
 
     try:
         cluster.lay()
         cluster.start()
         flood.start()
-        print()
         flood.wanted = set(cluster.ids())
         time.sleep(2)
-        before = status(1)["last_log"]
-        counted("clients at all nodes", AT_ALL)
-        commits = (status(1)["last_log"] - before) / SECONDS
-        print(f"{commits:.1f} entries of the log a second")
-        assert commits < 10
+        began, before = time.monotonic(), status(1)["last_log"]
+        counted("clients at all nodes")
+        commits = (status(1)["last_log"] - before) / (time.monotonic() - began)
+        assert commits < 10, "log entries per second"
 
         flood.wanted = {2}
         time.sleep(3)
-        counted("after 3 s at node 2 alone", AT_ONE)
+        counted("after 3 s at node 2 alone")
 
         flood.wanted = set(cluster.ids())
         time.sleep(2)
-        leader = status(1)["leader"]
+        leader = wait_for("a leader", lambda: status(1)["leader"])
         cluster.kill(leader)
-        counted("right after the leader was killed", 0.7)
+        counted("right after the leader was killed")
         cluster.launch(leader)
         cluster.wait_ready(leader)
         time.sleep(2)
-        counted("all nodes again", AT_ALL)
+        counted("all nodes again")
 
         other = leader % 4 + 1
         cluster.cut_off(other)
-        counted("right after a node was cut off", 0.9)
-        counted("while it is cut off", 0.9)
+        counted("right after a node was cut off")
+        counted("while it is cut off")
         cluster.heal(other)
-        counted("right after its link is back", 0.9)
+        counted("right after its link is back")
     finally:
         flood.ends = True
         cluster.end()

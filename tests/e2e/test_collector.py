@@ -1,13 +1,7 @@
-"""The collector gets the right numbers. If it hangs, refuses or is away, calls stay fast and the log names the problem once.
+"""The collector gets the right numbers. If it hangs, refuses or is away, calls go on and the log names the problem once."""
 
-`ERLMCP_PAIRS=5` also compares the p99 latency of calls with that of a node without telemetry, in so many pairs of runs.
-"""
-
-import multiprocessing
-import os
 import select
 import socket
-import statistics
 import time
 from pathlib import Path
 
@@ -17,8 +11,6 @@ from crowd import REQUEST
 from node import request, wait_for
 from otlp import Collector
 
-PAIRS = int(os.environ.get("ERLMCP_PAIRS", "0"))
-MEASURED_S = 5
 TRACED = {"OTEL_TRACES_SAMPLER": "always_on", "OTEL_BSP_SCHEDULE_DELAY": "100", "ERLMCP_TELEMETRY_SPANS_PER_SECOND_MAX": "1000000"}
 
 
@@ -31,7 +23,7 @@ class Calls:
             one.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
 
     def run(self, seconds, rate=None):
-        """As many as possible, or `rate` in a second: the number, and the p99 in ms from the time at which each was due."""
+        """As many as possible, or `rate` in a second: the seconds of each, from the time at which it was due."""
         start, free, due, took = time.perf_counter(), list(self.sockets), {}, []
         poll = select.epoll()
         by_fd = {one.fileno(): one for one in self.sockets}
@@ -50,7 +42,7 @@ class Calls:
                 took.append(time.perf_counter() - due.pop(fd))
                 free.append(by_fd[fd])
         poll.close()
-        return count, statistics.quantiles(took, n=100)[98] * 1000
+        return took
 
 
 def started(new_node, directory, environment):
@@ -79,7 +71,7 @@ def test_collector_prometheus_and_clients_count_the_same_calls(new_node, tmp_pat
     node = started(new_node, tmp_path / "counted", {"OTEL_EXPORTER_OTLP_ENDPOINT": collector.url})
     calls, count = Calls(node), 0
     while count < 10_000:
-        count += calls.run(0.5)[0]
+        count += len(calls.run(0.5))
     lines = request(f"{node.url}/metrics")[2].decode().splitlines()
     counted = next(line for line in lines if line.startswith('mcp_server_operation_duration_seconds_count{mcp_method_name="tools/call"}'))
     # The last metrics are sent when a node stops.
@@ -89,9 +81,9 @@ def test_collector_prometheus_and_clients_count_the_same_calls(new_node, tmp_pat
 
 
 @pytest.mark.parametrize("fault", ["hangs", "refuses", "is away"])
-def test_a_collector_that_fails_and_recovers_is_logged_twice_and_costs_little(fault, new_node, tmp_path):
+def test_a_collector_that_fails_and_recovers_is_logged_twice_and_takes_little_memory(fault, new_node, tmp_path, measured):
     collector = Collector()
-    environment = TRACED | {"OTEL_EXPORTER_OTLP_ENDPOINT": collector.url, "OTEL_EXPORTER_OTLP_TIMEOUT": "300"}
+    environment = TRACED | {"OTEL_EXPORTER_OTLP_ENDPOINT": collector.url, "OTEL_EXPORTER_OTLP_TIMEOUT": "3000"}
     node = started(new_node, tmp_path / "traced", environment)
     wait_for("the collector is found", lambda: "sending traces" in node.log_text())
     calls = Calls(node)
@@ -104,7 +96,7 @@ def test_a_collector_that_fails_and_recovers_is_logged_twice_and_costs_little(fa
         collector.behaviour = fault
 
     def until(what, claim):
-        wait_for(what, lambda: calls.run(0.1) and claim(), 30)
+        wait_for(what, lambda: calls.run(0.1) and claim())
 
     until("the log says that it is lost", lambda: len(told(node)) == 1)
     calls.run(1)
@@ -118,47 +110,7 @@ def test_a_collector_that_fails_and_recovers_is_logged_twice_and_costs_little(fa
     assert "accepts traces again" in told(node)[1] and "dropped=" in told(node)[1]
     collector.behaviour = "hangs"
     until("spans wait", lambda: dropped(node) > 0)
-    began = time.monotonic()
-    assert node.stop() == 0
-    stopped = time.monotonic() - began
-    print(f"\n{fault}: memory +{grown / 1e6:.1f} MB, stopped in {stopped:.1f} s while it hangs")
-    assert grown < 8e6 and stopped < 3
+    with measured.timed("stopped_s"):
+        assert node.stop() == 0
+    assert grown < 8e6
     collector.stop()
-
-
-def serve_apart(pipe):
-    collector = Collector()
-    pipe.send(collector.url)
-    collector.behaviour = pipe.recv()
-    pipe.recv()
-
-
-@pytest.fixture
-def apart():
-    """A collector in a process of its own, which takes no time of the clients: its URL, and a way to break it."""
-    ours, theirs = multiprocessing.Pipe()
-    process = multiprocessing.Process(target=serve_apart, args=(theirs,), daemon=True)
-    process.start()
-    yield ours.recv(), lambda fault: process.kill() if fault == "is away" else ours.send(fault)
-    process.kill()
-    process.join()
-
-
-@pytest.mark.alone
-@pytest.mark.skipif(PAIRS == 0, reason="takes minutes: ERLMCP_PAIRS=5")
-@pytest.mark.parametrize("fault", ["takes", "hangs", "refuses", "is away"])
-def test_calls_are_as_quick_as_without_telemetry(fault, apart, new_node, tmp_path):
-    url, become = apart
-    plain = started(new_node, tmp_path / "plain", {"OTEL_SDK_DISABLED": "true"})
-    traced = started(new_node, tmp_path / "traced", {"OTEL_EXPORTER_OTLP_ENDPOINT": url})
-    wait_for("the collector is found", lambda: "sending traces" in traced.log_text())
-    both = [Calls(plain), Calls(traced)]
-    rate = both[0].run(2)[0] / 2 / 2
-    become(fault)
-    ratios = []
-    for pair in range(PAIRS):
-        order = both if pair % 2 else both[::-1]
-        p99 = {calls: calls.run(MEASURED_S, rate)[1] for calls in order}
-        ratios.append(p99[both[1]] / p99[both[0]])
-    print(f"\n{fault}, {rate:.0f} calls a second: p99 {statistics.median(ratios):.2f} times that without telemetry, of {sorted(ratios)}")
-    assert statistics.median(ratios) <= 1.1

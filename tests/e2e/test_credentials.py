@@ -69,7 +69,7 @@ def test_a_token_from_a_file_works_and_its_replacement_too_and_no_secret_is_show
         ["upstream", "list", "--json"], ["upstream", "test", "--all"],
     )]
     seen.append(request(f"{node.url}/cluster/status")[2].decode())
-    processes = [path.read_bytes().decode(errors="replace") for path in Path("/proc").glob("[0-9]*/cmdline") if path.exists()]
+    processes = subprocess.run(["ps", "-eww", "-o", "args="], capture_output=True, text=True, errors="replace", check=True).stdout.splitlines()
     assert node.stop() == 0
     seen.append((tmp_path / "node1.log").read_text())
     for secret in SECRETS:

@@ -10,47 +10,29 @@ import time
 import urllib.request
 
 import pytest
-from node import BINARY, ROOT, call_tool, free_port_base, request, wait_for
+from node import BINARY, ROOT, RUN_TIMEOUT, TIMEOUT, call_tool, free_port_base, need, program, request, wait_for
 from test_conformance import expect_all
 from websockets.sync.client import connect
 
 SCRIPT = ROOT / "scripts" / "docker-cluster.sh"
-HAPROXY = "haproxy:2.6"
 PROJECT = "erlmcp-test"
+IMAGES = [f"{PROJECT}-node:local", f"{PROJECT}-haproxy:local"]
 NODES = 4
 PER_NODE = 300
-# A container that is killed leaves no address that would refuse: HAProxy has to find out.
-NOTICED_S = 3.0
 FIXTURE_PORT = 9399
 
 
-def docker(*words, timeout=60):
-    return subprocess.run(["docker", *words], capture_output=True, text=True, timeout=timeout)
+def docker(*words):
+    return subprocess.run(["docker", *words], capture_output=True, text=True, timeout=TIMEOUT)
 
 
 def need_engine():
-    try:
-        answer = docker("version", "--format", "{{.Server.Version}}")
-    except (FileNotFoundError, subprocess.TimeoutExpired) as error:
-        pytest.skip(f"no Docker engine answers: {error}")
-    if answer.returncode != 0:
-        pytest.skip(f"no Docker engine answers: {answer.stderr.strip()}")
-    if docker("compose", "version").returncode != 0 and shutil.which("docker-compose") is None:
-        pytest.skip("neither the compose plugin nor docker-compose is there")
-
-
-def need_haproxy():
-    if docker("image", "inspect", HAPROXY).returncode == 0 or docker("pull", HAPROXY, timeout=120).returncode == 0:
-        return
-    made = subprocess.run([str(ROOT / "scripts" / "docker-bases.sh")], capture_output=True, text=True, timeout=300)
-    # A machine that reaches neither a registry nor a mirror has no HAProxy to test with; a script that is wrong is another matter.
-    if any(words in made.stderr for words in ("mmdebstrap failed", "mmdebstrap is missing", "needs root")):
-        pytest.skip(f"{HAPROXY} can neither be pulled nor made: {made.stderr.strip()}")
-    assert made.returncode == 0, f"{made.stdout}{made.stderr}"
+    need(shutil.which("docker") and docker("version").returncode == 0, "no Docker: no engine answers this user")
+    need(docker("compose", "version").returncode == 0 or shutil.which("docker-compose"), "no Docker Compose")
 
 
 class Containers:
-    """The cluster of this file: its own project, ports and network."""
+    """The cluster of this file: its own project, ports and network. Its script has a strict umask, and an odd path for the data."""
 
     def __init__(self, directory):
         self.directory = directory
@@ -66,8 +48,9 @@ class Containers:
             "[quota]\nlease_ms = 3000\n"
             # Silent clients keep a node full for as long as a test needs.
             f"[connections]\nper_node = {PER_NODE}\nmake_room_idle_ms = 600000\n"
-            "[http]\nfirst_message_timeout_ms = 600000\n"
+            "[http]\nfirst_message_timeout_ms = 600000\nheader_timeout_ms = 600000\n"
         )
+        self.config.chmod(0o644)
 
     def environment(self):
         clean = {key: value for key, value in os.environ.items() if not key.startswith("ERLMCP_")}
@@ -75,14 +58,14 @@ class Containers:
             "ERLMCP_BIN": str(BINARY),
             "ERLMCP_PROJECT": PROJECT,
             "ERLMCP_SUBNET": f"{self.prefix}.0/24",
-            "ERLMCP_DATA_DIR": str(self.directory / "data"),
+            "ERLMCP_DATA_DIR": str(self.directory / "it's #1 $data"),
             "ERLMCP_CONFIG": str(self.config),
         }
         return clean | own | {name: str(port) for name, port in self.ports.items()}
 
-    def script(self, *words, timeout=180, **environment):
+    def script(self, *words, **environment):
         return subprocess.run(
-            [str(SCRIPT), *words], env=self.environment() | environment, capture_output=True, text=True, timeout=timeout
+            [str(SCRIPT), *words], env=self.environment() | environment, capture_output=True, text=True, timeout=RUN_TIMEOUT, umask=0o077
         )
 
     def ok(self, *words, **more):
@@ -122,35 +105,32 @@ def name(node):
 @pytest.fixture(scope="module")
 def cluster(tmp_path_factory):
     need_engine()
-    need_haproxy()
     containers = Containers(tmp_path_factory.mktemp("docker"))
-    docker("image", "rm", f"{PROJECT}-node:local")
-    begun = time.monotonic()
+    docker("image", "rm", *IMAGES)
     try:
-        printed = containers.ok("start")
-        ready = next(line for line in printed.splitlines() if "formed and ready" in line)
-        print(f"\nfrom nothing but the binary to: {ready}; image included {time.monotonic() - begun:.1f} s")
-        containers.printed = printed
+        done = containers.script("start")
+        need("there is no image of HAProxy" not in done.stderr or "cannot fetch" not in done.stderr, "no HAProxy: neither a registry nor apt has it")
+        assert done.returncode == 0, done.stdout + done.stderr
+        containers.printed = done.stdout
         yield containers
     finally:
         # Here the end of all tests looks for panics.
         (containers.directory / "containers.log").write_text(containers.script("logs").stdout)
         done = containers.script("stop", "--volumes")
-        docker("image", "rm", f"{PROJECT}-node:local")
+        docker("image", "rm", *IMAGES)
         assert done.returncode == 0, done.stderr
 
 
 @pytest.fixture(scope="module")
 def fixture(cluster):
     """The conformance fixture on this host, where the containers reach it."""
-    binary = BINARY.parent / "conformance-fixture"
-    words = [str(binary), "--host", f"{cluster.prefix}.1", "--port", str(FIXTURE_PORT)]
+    words = [program("conformance-fixture"), "--host", f"{cluster.prefix}.1", "--port", str(FIXTURE_PORT)]
     process = subprocess.Popen(words, stdout=subprocess.PIPE, stderr=subprocess.DEVNULL, text=True)
     assert process.stdout.readline().startswith("http://")
     for node in range(1, NODES + 1):
         # Without this, a node waits up to 30 s before it tries an unavailable upstream again.
         assert docker("exec", name(node), "erlmcp-node", "reload").returncode == 0
-        wait_for(f"the fixture behind node {node}", lambda: cluster.status(node)["upstreams"][0]["state"] == "ready", seconds=40)
+        wait_for(f"the fixture behind node {node}", lambda: cluster.status(node)["upstreams"][0]["state"] == "ready")
     yield
     process.kill()
     process.wait()
@@ -167,19 +147,27 @@ class Caller(threading.Thread):
         while not self.stopped.is_set():
             begun = time.monotonic()
             try:
-                call_tool(self.url, "echo", {"text": "x"}, timeout=10)
+                call_tool(self.url, "echo", {"text": "x"})
                 why = None
             except (OSError, AssertionError, ValueError) as error:
                 why = repr(error)[:300]
-            self.calls.append((begun, time.monotonic(), why))
+            self.calls.append((begun, why))
             time.sleep(0.05)
 
     def failed(self, since=0.0):
-        return [why for begun, _, why in self.calls if why and begun >= since]
+        return [why for begun, why in self.calls if why and begun >= since]
 
-    def longest_gap(self):
-        ends = [end for _, end, why in self.calls if why is None]
-        return max(later - earlier for earlier, later in zip(ends, ends[1:]))
+
+def are_served(callers, seconds=2):
+    """No call that begins from now on fails, for at least so many seconds."""
+    since = time.monotonic()
+    wait_for("calls go on", lambda: all(caller.calls[-1][0] > since + seconds for caller in callers))
+    assert not [why for caller in callers for why in caller.failed(since)]
+
+
+def last_failure_s(callers, fault):
+    """Seconds from the time `fault` to the begin of the last call that failed; 0 if none did."""
+    return max([0, *(begun - fault for caller in callers for begun, why in caller.calls if why)])
 
 
 @pytest.fixture
@@ -192,7 +180,7 @@ def callers(cluster):
     for caller in callers:
         caller.stopped.set()
     for caller in callers:
-        caller.join(20)
+        caller.join(TIMEOUT)
 
 
 def test_nodes_are_small_ready_and_not_root(cluster):
@@ -207,7 +195,17 @@ def test_nodes_are_small_ready_and_not_root(cluster):
     memory = docker("stats", "--no-stream", "--format", "{{.Name}} {{.MemUsage}}").stdout.strip().replace("\n", "; ")
     print(f"\nimage {size / 1e6:.0f} MB; memory {memory}")
     wait_for("all are healthy", lambda: all("(healthy)" in docker("ps", "--filter", f"name={name(n)}", "--format", "{{.Status}}").stdout
-                                            for n in range(1, NODES + 1)), seconds=30)
+                                            for n in range(1, NODES + 1)))
+
+
+def test_without_a_registry_the_script_says_so_and_makes_the_image_of_haproxy(cluster):
+    image = docker("inspect", "--format", "{{.Config.Image}}", f"{PROJECT}-haproxy").stdout.strip()
+    is_pulled = docker("image", "inspect", "haproxy:3.2").returncode == 0
+    assert image == ("haproxy:3.2" if is_pulled else IMAGES[1])
+    assert is_pulled or "from this distribution's packages; nothing is installed" in cluster.printed, cluster.printed
+    # An image that the user has named is never replaced by another.
+    done = cluster.script("start", ERLMCP_HAPROXY_IMAGE="localhost:1/haproxy:none")
+    assert done.returncode == 1 and "localhost:1/haproxy:none cannot be pulled" in done.stderr, done.stderr
 
 
 def test_status_and_logs_print_the_state_of_the_cluster(cluster):
@@ -233,6 +231,12 @@ def test_conflicts_over_ports_networks_and_state_are_named(cluster, tmp_path):
     assert done.returncode == 1 and f"taken by the Docker network {PROJECT}_net" in done.stderr, done.stderr
     done = cluster.script("start", ERLMCP_DATA_DIR=str(tmp_path))
     assert done.returncode == 1 and "have their state in" in done.stderr, done.stderr
+    done = cluster.script("start", ERLMCP_DATA_DIR=str(tmp_path / "a:b"))
+    assert done.returncode == 2 and "has a colon" in done.stderr, done.stderr
+    (private := tmp_path / "private.toml").touch(0o600)
+    if os.geteuid() == 0:
+        done = cluster.script("start", ERLMCP_CONFIG=str(private))
+        assert done.returncode == 1 and f"chown 10001 {private}" in done.stderr, done.stderr
     for wrong in (["start", "--nodes", "0"], ["begin"], ["stop", "--nodes", "2"]):
         assert cluster.script(*wrong).returncode == 2, wrong
 
@@ -243,12 +247,12 @@ def test_the_proxy_serves_status_and_refuses_orders(cluster):
         assert status["cluster"]["formation"] == "formed"
     code, _, text = request(f"{cluster.url}/cluster/drain", {"node": 2, "draining": True})
     assert code == 403 and b"docker exec" in text
-    assert [cluster.state(node) for node in range(1, NODES + 1)] == ["UP"] * NODES
+    wait_for("HAProxy uses all nodes", lambda: [cluster.state(node) for node in range(1, NODES + 1)] == ["UP"] * NODES)
 
 
 def test_the_other_transports_are_served_through_the_proxy(cluster):
     ping = {"jsonrpc": "2.0", "id": 1, "method": "ping"}
-    with socket.create_connection(("localhost", cluster.ports["ERLMCP_TCP_PORT"]), timeout=10) as client:
+    with socket.create_connection(("localhost", cluster.ports["ERLMCP_TCP_PORT"]), timeout=TIMEOUT) as client:
         client.sendall(json.dumps(ping).encode() + b"\n")
         assert json.loads(client.makefile().readline())["result"] == {}
     with connect(f"{cluster.url.replace('http', 'ws')}/mcp/ws") as client:
@@ -256,7 +260,7 @@ def test_the_other_transports_are_served_through_the_proxy(cluster):
         assert json.loads(client.recv())["result"] == {}
     # The path that the stream names leads to the node that has the stream.
     for _ in range(NODES):
-        with urllib.request.urlopen(f"{cluster.url}/mcp/sse", timeout=10) as stream:
+        with urllib.request.urlopen(f"{cluster.url}/mcp/sse", timeout=TIMEOUT) as stream:
             read = lambda: next(line for line in stream if line.startswith(b"data: "))[6:].decode().strip()
             path = read()
             assert request(f"{cluster.url}{path}", ping, {"Content-Type": "application/json"})[0] == 202
@@ -266,23 +270,19 @@ def test_the_other_transports_are_served_through_the_proxy(cluster):
 def test_a_full_node_stays_in_service(cluster):
     address = (f"{cluster.prefix}.3", 8080)
     refused = lambda: request(f"http://{address[0]}:8080/mcp", b"{}", {"Content-Type": "application/json"})[0] == 503
-    # On a busy machine the silent clients may be gone too soon: they have ten seconds.
-    for _ in range(3):
-        clients = [socket.create_connection(address) for _ in range(PER_NODE)]
-        try:
-            # A question of HAProxy may have had a place while they came, so that one of them was refused.
-            wait_for("node 2 is full", lambda: clients.append(socket.create_connection(address)) or refused())
-            # HAProxy would notice after two checks, 0.5 s apart.
-            end = time.monotonic() + 2
-            while time.monotonic() < end:
-                assert cluster.state(2) == "UP"
-                time.sleep(0.1)
-            if refused():
-                return
-        finally:
-            for client in clients:
-                client.close()
-    pytest.fail("node 2 did not stay full for two seconds")
+    clients = [socket.create_connection(address) for _ in range(PER_NODE)]
+    try:
+        # A request of HAProxy may have had a slot while they came, so that one of them was refused.
+        wait_for("node 2 is full", lambda: clients.append(socket.create_connection(address)) or refused())
+        # HAProxy would notice after two checks, 0.5 s apart.
+        end = time.monotonic() + 2
+        while time.monotonic() < end:
+            assert cluster.state(2).startswith("UP")
+            time.sleep(0.1)
+        wait_for("node 2 is still full", lambda: clients.append(socket.create_connection(address)) or refused())
+    finally:
+        for client in clients:
+            client.close()
 
 
 def test_clients_with_sessions_are_served_through_the_proxy(cluster, fixture, tmp_path):
@@ -294,23 +294,18 @@ def test_a_drained_node_gets_no_new_clients_and_fails_none(cluster, callers):
     assert done.returncode == 0, f"{done.stderr}\n{cluster.warnings()}"
     wait_for("HAProxy holds it for leaving", lambda: cluster.state(3) == "NOLB")
     # What was on its way when HAProxy found out may be refused; from now on nothing is.
-    since = time.monotonic()
-    wait_for("calls go on", lambda: all(caller.calls[-1][0] > since + 0.5 for caller in callers))
-    assert not [why for caller in callers for why in caller.failed(since)]
+    are_served(callers)
     assert docker("exec", name(3), "erlmcp-node", "undrain", "--id", "3").returncode == 0
     wait_for("HAProxy uses it again", lambda: cluster.state(3) == "UP")
 
 
-def test_the_leader_killed_no_call_fails_after_three_seconds_and_it_comes_back(cluster, callers):
+def test_the_leader_killed_no_call_fails_once_the_proxy_has_noticed_and_it_comes_back(cluster, callers, measured):
     leader = wait_for("a leader", lambda: cluster.status(1)["leader"])
     killed = time.monotonic()
     assert docker("kill", name(leader)).returncode == 0
-    wait_for("calls long after the kill", lambda: all(caller.calls[-1][0] > killed + NOTICED_S + 2 for caller in callers))
-    late = [why for caller in callers for why in caller.failed(killed + NOTICED_S)]
-    early = [why for caller in callers for why in caller.failed()]
-    print(f"\nleader killed: {len(early)} of {sum(len(c.calls) for c in callers)} calls failed, {len(late)} of them begun later than "
-          f"{NOTICED_S} s; longest gap of a caller {max(c.longest_gap() for c in callers):.2f} s")
-    assert not late
+    wait_for("HAProxy has noticed", lambda: cluster.state(leader) == "DOWN")
+    are_served(callers)
+    measured["last_failure_s"] = last_failure_s(callers, killed)
     others = [f"{PROJECT}-haproxy", *(name(node) for node in range(1, NODES + 1) if node != leader)]
     started = lambda: docker("inspect", "--format", "{{.Id}} {{.State.StartedAt}}", *others).stdout.splitlines()
     before = started()
@@ -319,33 +314,32 @@ def test_the_leader_killed_no_call_fails_after_three_seconds_and_it_comes_back(c
     wait_for("it has caught up", cluster.is_whole)
 
 
-@pytest.mark.skipif("ERLMCP_DOCKER_FAULTS" not in os.environ, reason="ERLMCP_DOCKER_FAULTS=1 runs it; test_guaranteed.py is its short form")
-def test_two_of_three_voters_killed_only_their_calls_fail(cluster, callers):
-    """The default lease was 30 s when a whole service stopped after it; here three leases pass."""
+@pytest.mark.skipif("ERLMCP_DOCKER_FAULTS" not in os.environ, reason="optional: ERLMCP_DOCKER_FAULTS=1 kills two of three voters in containers")
+def test_two_of_three_voters_killed_only_their_calls_fail(cluster, callers, measured):
     leader = wait_for("a leader", lambda: cluster.status(1)["leader"])
     voters = [member["id"] for member in cluster.status(leader)["members"] if member["role"] == "voter"]
     lost = [leader, next(node for node in voters if node != leader)]
     killed = time.monotonic()
     assert docker("kill", *map(name, lost)).returncode == 0
-    wait_for("calls long after the kill", lambda: all(caller.calls[-1][0] > killed + NOTICED_S + 9 for caller in callers))
-    late = [why for caller in callers for why in caller.failed(killed + NOTICED_S)]
-    count = sum(len([1 for begun, _, _ in caller.calls if begun > killed + NOTICED_S]) for caller in callers)
-    print(f"\nwithout a majority: {count} calls, {len(late)} failed")
-    assert not late
+    wait_for("HAProxy has noticed", lambda: all(cluster.state(node) == "DOWN" for node in lost))
+    # Three leases pass.
+    are_served(callers, seconds=9)
+    measured["last_failure_s"] = last_failure_s(callers, killed)
     cluster.ok("start")
     wait_for("all are back", cluster.is_whole)
 
 
-def test_a_node_that_was_cut_off_rejoins_and_the_others_serve(cluster, callers):
+def test_a_node_that_was_cut_off_rejoins_and_the_others_serve(cluster, callers, measured):
     address = f"{cluster.prefix}.3"
     cut = time.monotonic()
     assert docker("network", "disconnect", f"{PROJECT}_net", name(2)).returncode == 0
     # The leader knows; it may have been the one that was cut off.
     wait_for("the others miss it", lambda: any(member(cluster.status(node), 2)["healthy"] is False for node in (1, 3, 4)))
-    wait_for("calls long after the cut", lambda: all(caller.calls[-1][0] > cut + NOTICED_S + 1 for caller in callers))
-    assert not [why for caller in callers for why in caller.failed(cut + NOTICED_S)]
+    wait_for("HAProxy has noticed", lambda: cluster.state(2) == "DOWN")
+    are_served(callers)
+    measured["last_failure_s"] = last_failure_s(callers, cut)
     assert docker("network", "connect", "--ip", address, "--alias", "node2", f"{PROJECT}_net", name(2)).returncode == 0
-    wait_for("it is a member again", cluster.is_whole, seconds=30)
+    wait_for("it is a member again", cluster.is_whole)
 
 
 def member(status, node):

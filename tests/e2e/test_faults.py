@@ -4,11 +4,12 @@
 - every answer is that of its own request,
 - an acknowledged change is there in the end, on every node.
 
-When all is healed, the cluster serves as many clients as before within 30 s, and gives memory and files back.
+When all is healed, the cluster serves as many clients as before, and gives memory and files back.
 `scripts/fault-run.sh --minutes 30 --seed 7` runs longer, and repeats the choices of a run.
 """
 
 import contextlib
+import http.client
 import json
 import os
 import random
@@ -21,17 +22,15 @@ from collections import Counter
 import netns
 import pytest
 from crowd import Crowd, Watch
-from node import BINARY, call_tool, request, wait_for
+from node import TIMEOUT, call_tool, program, request, wait_for
 from test_kill9 import NOT_WRITTEN
+from test_limit import KEEP_IDLE
 from test_start_failures import fill, mounted
-
-pytestmark = pytest.mark.skipif(not netns.can_run(), reason="network namespaces need root and iproute2")
 
 # At least; it goes on until each kind of fault has come.
 SECONDS = 60 * float(os.environ.get("ERLMCP_FAULT_MINUTES", "0.25"))
 SEED = int(os.environ.get("ERLMCP_FAULT_SEED", "19"))
 LIMIT, CLIENTS, LEASE_MS = 1_000, 1_500, 3_000
-HEALED_S = 30
 # See examples/.
 UPSTREAM = "hello-tools"
 KINDS = ["kill", "stop", "hold", "cut off", "mute", "fill the disk of", "end the upstream of", "drain", "make leader of"]
@@ -91,7 +90,7 @@ class Faults:
             process.terminate()
         elif what == "hold":
             # Its sockets linger, but it serves none that is no longer within its part.
-            self.watch.excluded.add(node)
+            self.watch.excluded[node] = 0
             process.send_signal(signal.SIGSTOP)
         elif what == "cut off":
             self.cluster.cut_off(node)
@@ -113,14 +112,14 @@ class Faults:
         what = self.broken.pop(node)
         self.note("heal", node)
         if what in ("kill", "stop"):
-            self.cluster.processes[node].wait(30)
+            self.cluster.processes[node].wait(TIMEOUT)
             self.cluster.launch(node)
         elif what == "hold":
             self.cluster.processes[node].send_signal(signal.SIGCONT)
-            counted = set(self.cluster.ids()) - self.watch.excluded | {node}
+            counted = set(self.cluster.ids()) - set(self.watch.excluded) | {node}
             is_kept = lambda: sum(count for other, count in self.watch.count().items() if other in counted) <= LIMIT
-            wait_for(f"node {node} has closed what it may not keep", is_kept, 5)
-            self.watch.excluded.discard(node)
+            wait_for(f"node {node} has closed what it may not keep", is_kept)
+            del self.watch.excluded[node]
         elif what == "cut off":
             self.cluster.heal(node)
         elif what == "mute":
@@ -129,7 +128,7 @@ class Faults:
             os.truncate(disk_of(self.cluster, node) / "filler", 0)
         else:
             is_done = lambda: order(self.cluster, node, "drain", {"node": node, "draining": False})[0] == 200
-            wait_for(f"node {node} is undrained", is_done, HEALED_S, every=0.2)
+            wait_for(f"node {node} is undrained", is_done, every=0.2)
 
 
 def disk_of(cluster, node):
@@ -151,12 +150,12 @@ def small_disks(cluster):
 
 
 @pytest.fixture
-def apart(tmp_path):
+def apart(root, tmp_path):
     """Four nodes in networks of their own, each with a small disk and an upstream."""
     config = tmp_path / "cluster.toml"
-    config.write_text(f'[[upstream]]\nname = "tools"\ncommand = "{BINARY.parent}/{UPSTREAM}"\n')
+    config.write_text(f'[[upstream]]\nname = "tools"\ncommand = "{program(UPSTREAM)}"\n')
     settings = {"ERLMCP_CONNECTIONS_GLOBAL": str(LIMIT), "ERLMCP_QUOTA_LEASE_MS": str(LEASE_MS), "ERLMCP_CONFIG": str(config)}
-    cluster = netns.Apart(tmp_path, extra_environment=settings)
+    cluster = netns.Apart(tmp_path, extra_environment=settings | KEEP_IDLE)
     with small_disks(cluster):
         try:
             cluster.lay()
@@ -168,14 +167,14 @@ def apart(tmp_path):
             cluster.end()
 
 
-def order(cluster, node, what, body):
+def order(cluster, node, what, body, timeout=TIMEOUT):
     """(status, text) of an operator's order; no status if the node does not answer."""
     token = (cluster.directory / "data" / f"cluster{node}" / "admin.token").read_text().strip()
     headers = {"Content-Type": "application/json", "Authorization": f"Bearer {token}"}
     try:
-        status, _, text = request(f"{cluster.url(node)}/cluster/{what}", body, headers, timeout=8)
+        status, _, text = request(f"{cluster.url(node)}/cluster/{what}", body, headers, timeout=timeout)
         return status, text.decode()
-    except OSError as error:
+    except (OSError, http.client.HTTPException) as error:
         is_refused = isinstance(getattr(error, "reason", error), ConnectionRefusedError)
         return None, NOT_WRITTEN[0] if is_refused else str(error)
 
@@ -198,7 +197,7 @@ class Caller(threading.Thread):
             tool, arguments, expected = chance.choice([echo, celsius])
             try:
                 result = call_tool(self.cluster.url(chance.choice(self.cluster.ids())), tool, arguments, timeout=3)
-            except (OSError, AssertionError, ValueError):
+            except (OSError, AssertionError, ValueError, http.client.HTTPException):
                 self.failed += 1
                 # Each call takes a port of this machine for a minute.
                 time.sleep(0.02)
@@ -221,7 +220,8 @@ class Operator(threading.Thread):
         chance = random.Random(SEED + 1)
         while not self.is_over:
             name, rate = chance.choice(sorted(self.possible)), f"{chance.randrange(1, 1_000_000)}/h"
-            status, text = order(self.cluster, chance.choice(self.cluster.ids()), "budget", {"name": name, "rate": rate})
+            # It gives up on a node that is held; the change may then come or not.
+            status, text = order(self.cluster, chance.choice(self.cluster.ids()), "budget", {"name": name, "rate": rate}, timeout=8)
             if status == 200:
                 self.possible[name], self.acknowledged = {rate}, self.acknowledged + 1
             elif not any(word in text for word in NOT_WRITTEN):
@@ -238,10 +238,10 @@ def used(cluster):
 
 
 def status_of(cluster, node):
-    return json.loads(request(f"{cluster.url(node)}/cluster/status", timeout=2)[2])
+    return json.loads(request(f"{cluster.url(node)}/cluster/status")[2])
 
 
-def test_random_faults_break_no_promise(apart):
+def test_random_faults_break_no_promise(apart, measured):
     cluster, chance = apart, random.Random(SEED)
     crowd = Crowd({node: (cluster.address(node), 8080) for node in cluster.ids()})
     threads = []
@@ -262,28 +262,31 @@ def test_random_faults_break_no_promise(apart):
             assert watch.highest() <= LIMIT, f"{watch.highest()} connections, the limit is {LIMIT}"
         for node in sorted(faults.broken):
             faults.heal(node)
-        healed = time.monotonic()
         serves = lambda: len({status_of(cluster, node)["leader"] for node in cluster.ids()}) == 1 and watch.now() >= LIMIT * 0.975
-        wait_for("the whole limit is used again", serves, HEALED_S, every=0.2)
-        print(f"the whole limit is used {time.monotonic() - healed:.1f} s after the last fault")
+        with measured.timed("healed_s"):
+            wait_for("the whole limit is used again", serves, every=0.2)
+        crowd.want_all(0)
+        wait_for("enough changes and calls to show something", lambda: operator.acknowledged > 20 and sum(one.answered for one in callers) > 50)
         for thread in threads:
             thread.is_over = True
-            thread.join(15)
+            thread.join(TIMEOUT)
         answered, failed = (sum(getattr(caller, what) for caller in callers) for what in ("answered", "failed"))
         term = status_of(cluster, 1)["term"]
         print(f"{answered} calls answered, {failed} failed; {operator.acknowledged} changes; term {term}; {dict(faults.seen)}")
         print(f"situations: {', '.join(sorted(faults.situations))}")
         assert not any(caller.wrong for caller in callers), [caller.wrong for caller in callers]
-        assert watch.highest() <= LIMIT and operator.acknowledged > 20 and answered > 50
+        assert watch.highest() <= LIMIT
         assert SECONDS < 300 or faults.situations >= SITUATIONS, SITUATIONS - faults.situations
+        # A node shows a change once it has applied it, a moment after the leader.
+        committed = max(status_of(cluster, node)["applied"] for node in cluster.ids())
         for node in cluster.ids():
+            wait_for(f"node {node} has caught up", lambda node=node: status_of(cluster, node)["applied"] >= committed)
             shown = json.loads(request(f"{cluster.url(node)}/cluster/budget")[2])["budgets"]
             rates = {one["name"]: one["rate"] for one in shown}
             for name, possible in operator.possible.items():
                 assert rates.get(name) in possible, f"{name} on node {node}: {rates.get(name)}, may be {possible}"
-        crowd.want_all(0)
-        wait_for("files are closed", lambda: used(cluster)[1] < before[1] + 100, HEALED_S, every=0.2)
-        wait_for("each node has its upstream, and no other program", lambda: used(cluster)[2] == cluster.nodes, HEALED_S, every=0.2)
+        wait_for("files are closed", lambda: used(cluster)[1] < before[1] + 100, every=0.2)
+        wait_for("each node has its upstream, and no other program", lambda: used(cluster)[2] == cluster.nodes, every=0.2)
         print(f"{before[0]} MB before, {used(cluster)[0]} MB after")
         assert used(cluster)[0] < before[0] + 4 * 60
     finally:

@@ -1,7 +1,6 @@
 """The node as the first process of a container, where it must clean up after all programs that have ended."""
 
 import os
-import shutil
 import signal
 import subprocess
 import sys
@@ -9,7 +8,7 @@ from pathlib import Path
 
 import pytest
 
-from node import Node, call_tool, wait_for
+from node import TIMEOUT, Node, call_tool, wait_for
 
 SERVER = Path(__file__).parent.parent / "upstream" / "fake_stdio.py"
 
@@ -25,7 +24,7 @@ class FirstProcess(Node):
         return [line.split() for line in seen.splitlines()]
 
 
-@pytest.mark.skipif(os.geteuid() != 0 or not shutil.which("unshare"), reason="a process namespace needs root and unshare")
+@pytest.mark.usefixtures("root")
 def test_programs_that_outlive_an_upstream_are_removed_and_signals_reach_the_node(tmp_path):
     config = tmp_path / "cluster.toml"
     config.write_text(f'[[upstream]]\nname = "up"\ncommand = "{sys.executable}"\nargs = ["{SERVER}"]\n')
@@ -36,8 +35,8 @@ def test_programs_that_outlive_an_upstream_are_removed_and_signals_reach_the_nod
     try:
         call_tool(node.url, "orphans", {"count": 20})
         ended = lambda: not [pid for pid, state in node.children_of(first) if state.startswith("Z")]
-        wait_for("ended programs are removed", ended, 5)
+        wait_for("ended programs are removed", ended)
     finally:
         os.kill(first, signal.SIGTERM)
-    assert node.process.wait(20) == 0
+    assert node.process.wait(TIMEOUT) == 0
     assert "SIGTERM" in node.log_text()

@@ -4,7 +4,7 @@ import json
 import subprocess
 
 import pytest
-from node import request
+from node import TIMEOUT, request
 
 
 def cluster_id(node):
@@ -31,19 +31,18 @@ def test_the_first_node_of_a_cluster_with_an_empty_volume_forms_no_second_cluste
     nodes = "1=127.0.0.1:19201,2=127.0.0.1:19202"
     node = new_node(extra_environment={"ERLMCP_CLUSTER_NODES": nodes})
     node.start("--init")
-    assert node.process.wait(20) == 1
+    assert node.process.wait(TIMEOUT) == 1
     line = node.log_text().splitlines()[-1]
     assert str(tmp_path / "data" / "cluster.secret") in line and "ERLMCP_CLUSTER_SECRET_FILE" in line, line
     assert not (tmp_path / "data").exists()
 
 
 @pytest.fixture
-def secrets(tmp_path):
+def secrets(root, tmp_path):
     """A directory as a container runtime mounts secrets: read-only, its files readable for all."""
     mount = tmp_path / "secrets"
     mount.mkdir()
-    if subprocess.run(["mount", "-t", "tmpfs", "tmpfs", str(mount)], capture_output=True).returncode != 0:
-        pytest.skip("mounting needs root")
+    subprocess.run(["mount", "-t", "tmpfs", "tmpfs", str(mount)], check=True)
     for name in ("cluster", "token"):
         (mount / name).write_text(f"a {name} secret that a secret store has made")
         (mount / name).chmod(0o444)

@@ -13,7 +13,7 @@ import random
 import threading
 import time
 
-from node import Node, free_port_base, request, wait_for
+from node import TIMEOUT, Node, free_port_base, request, wait_for
 
 ROUNDS = int(os.environ.get("ERLMCP_KILL_ROUNDS", "4"))
 SEED = int(os.environ.get("ERLMCP_KILL_SEED", str(random.randrange(1_000_000))))
@@ -36,7 +36,7 @@ class Writer:
         asked, flag, value = self.chance.choice(self.nodes), self.chance.choice(self.nodes).node, self.chance.random() < 0.5
         order = {"Content-Type": "application/json", "Authorization": f"Bearer {self.tokens[asked.node]}"}
         try:
-            status, _, body = request(f"{asked.url}/cluster/drain", {"node": flag, "draining": value}, order, timeout=15)
+            status, _, body = request(f"{asked.url}/cluster/drain", {"node": flag, "draining": value}, order)
         except ConnectionRefusedError:
             return
         except OSError as error:
@@ -55,7 +55,7 @@ class Writer:
 
 
 def status(node):
-    return json.loads(request(f"{node.url}/cluster/status", timeout=2)[2])
+    return json.loads(request(f"{node.url}/cluster/status")[2])
 
 
 def flags(of):
@@ -114,11 +114,11 @@ def loop(nodes, chance, first):
             node.process.wait()
             node.start()
         alive = writer.done
-        wait_for("writes after the kill", lambda: writer.done > alive + 5, seconds=30)
+        wait_for("writes after the kill", lambda: writer.done > alive + 5)
         stop.set()
-        thread.join(30)
+        thread.join(TIMEOUT)
         assert not thread.is_alive(), "a write without an answer"
-        past, everyone = everyone, wait_for("one state on all nodes", lambda: settled(nodes), seconds=30)
+        past, everyone = everyone, wait_for("one state on all nodes", lambda: settled(nodes))
         check_flags(number, writer, everyone)
         witness = next(at for at, node in enumerate(nodes) if node not in killed)
         check_log(number, (writer.done - start[0], writer.maybe - start[1]), past[witness], everyone[witness])

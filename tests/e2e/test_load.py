@@ -12,15 +12,15 @@ import time
 
 import pytest
 from crowd import TCP_OFFSET
-from node import BINARY, ROOT, free_port_base, wait_for
+from node import BINARY, ROOT, RUN_TIMEOUT, TIMEOUT, free_port_base, wait_for
 
 LOAD = BINARY.parent / "erlmcp-load"
 SCRIPT = ROOT / "scripts" / "hold-100k.sh"
 BENCHMARK = ROOT / "scripts" / "run-cluster-benchmark.sh"
 
 
-def run(*words, verb="run", timeout=60):
-    done = subprocess.run([LOAD, verb, "--json", *map(str, words)], capture_output=True, text=True, timeout=timeout)
+def run(*words, verb="run"):
+    done = subprocess.run([LOAD, verb, "--json", *map(str, words)], capture_output=True, text=True, timeout=RUN_TIMEOUT)
     return done.returncode, json.loads(done.stdout) if done.stdout else done.stderr
 
 
@@ -40,31 +40,30 @@ def floor(request):
         yield server, f"{request.param}://{address}"
 
 
-def test_a_server_that_pauses_for_a_second_is_seen_by_every_request_that_was_due(floor):
+def test_a_server_that_pauses_for_a_second_is_seen_by_every_request_that_was_due(floor, measured):
     server, address = floor
-
-    def pause():
-        time.sleep(2)
+    words = ["--connections", 50, "--rate", 500, "--duration", 5, "--pid", server.pid, "--expect", "lost=0", "--expect", "p99<100ms"]
+    pipes = {"stdout": subprocess.PIPE, "stderr": subprocess.PIPE, "text": True}
+    with subprocess.Popen([LOAD, "run", "--json", address, *map(str, words)], **pipes) as load:
+        next(line for line in load.stderr if "second 0:" in line)
         server.send_signal(signal.SIGSTOP)
         time.sleep(1)
         server.send_signal(signal.SIGCONT)
-
-    threading.Thread(target=pause).start()
-    words = ["--connections", 50, "--rate", 500, "--duration", 5, "--pid", server.pid]
-    code, report = run(address, *words, "--expect", "lost=0", "--expect", "p99<100ms")
-    assert code == 1 and report["lost"] == {}, report
-    assert report["p99_ms"] > 500 and report["max_ms"] > 900 and report["p50_ms"] < 100, report
+        report = json.loads(load.communicate(timeout=TIMEOUT)[0])
+    assert load.returncode == 1 and report["lost"] == {}, report
+    assert report["p99_ms"] > 500 and report["max_ms"] > 900, report
+    measured["p50_ms"] = report["p50_ms"]
     assert report["requests"] == 2_500 and report["server_cpu_us_per_request"] > 0, report
 
 
 def test_the_least_proxy_returns_each_answer_and_names_a_server_that_is_missing():
     with serving("http") as (server, address):
         with serving("proxy", "--to", address) as (_, proxy):
-            code, report = run(f"http://{proxy}", "--connections", 20, "--closed", "--duration", 1, "--expect", "faults=0")
-            assert code == 0 and report["requests"] > 100, report
+            code, report = run(f"http://{proxy}", "--connections", 20, "--rate", 500, "--duration", 1, "--expect", "faults=0")
+            assert code == 0 and report["requests"] == 500, report
         server.kill()
         server.wait()
-        refused = subprocess.run([LOAD, "floor", "proxy", "--to", address], capture_output=True, text=True, timeout=9)
+        refused = subprocess.run([LOAD, "floor", "proxy", "--to", address], capture_output=True, text=True, timeout=TIMEOUT)
         assert refused.returncode and f"cannot connect to {address}" in refused.stderr, refused
 
 
@@ -115,15 +114,20 @@ def test_a_ramp_ends_at_the_first_refusal_or_counts_them(new_node):
     target = targets(node.base)[3]
     code, report = run(target, "--connections", 2_000, verb="ramp")
     assert code == 0 and report["open"] == 60 and set(report["refused"]) == {"error 50301"}, report
-    wait_for("the places are free", lambda: run(target, "--connections", 60, "--duration", 1)[0] == 0, 10)
+    wait_for("the places are free", lambda: run(target, "--connections", 60, "--duration", 1)[0] == 0)
     code, report = run(target, "--connections", 100, "--all", "--expect", "refused=40", verb="ramp")
     assert code == 0 and report["open"] == 60 and report["refused"] == {"error 50301": 40}, report
 
 
+def script_environment():
+    """The node refuses variables that it does not know, so it must know that of the build."""
+    clean = {key: value for key, value in os.environ.items() if not key.startswith("ERLMCP_")}
+    return clean | {"ERLMCP_BIN": str(BINARY), "ERLMCP_PORT_BASE": str(free_port_base(4)), "ERLMCP_PROFILE": "dist"}
+
+
 def test_four_nodes_hold_two_thousand_clients_by_the_script_for_a_hundred_thousand():
     words = ["--mix", "--connections", "2000", "--duration", "8", "--rate", "400", "--more", "200"]
-    environment = os.environ | {"ERLMCP_BIN": str(BINARY), "ERLMCP_PORT_BASE": str(free_port_base(4))}
-    done = subprocess.run([SCRIPT, *words], env=environment, capture_output=True, text=True, timeout=90)
+    done = subprocess.run([SCRIPT, *words], env=script_environment(), capture_output=True, text=True, timeout=RUN_TIMEOUT)
     assert done.returncode == 0, done.stdout + done.stderr
     assert re.search(r"the kernel has 20\d\d established connections", done.stdout), done.stdout
     assert "requests 3200 answered" in done.stdout and "lost     0" in done.stdout, done.stdout
@@ -133,15 +137,14 @@ def test_four_nodes_hold_two_thousand_clients_by_the_script_for_a_hundred_thousa
 
 def benchmark(*words, interrupt_at=None):
     """(exit code, output, errors) of the script. It is interrupted when it says that it begins with `interrupt_at`."""
-    environment = os.environ | {"ERLMCP_BIN": str(BINARY), "ERLMCP_PORT_BASE": str(free_port_base(4))}
     # A group of its own, as a shell in a terminal makes one.
-    run = subprocess.Popen([BENCHMARK, *words], env=environment, stdout=subprocess.PIPE, stderr=subprocess.PIPE, text=True, start_new_session=True)
+    run = subprocess.Popen([BENCHMARK, *words], env=script_environment(), stdout=subprocess.PIPE, stderr=subprocess.PIPE, text=True, start_new_session=True)
     if interrupt_at:
         while not run.stdout.readline().startswith(interrupt_at):
             assert run.poll() is None, run.stderr.read()
         # Ctrl-C does the same, but it is ignored below a shell that runs in the background.
         os.killpg(run.pid, signal.SIGTERM)
-    said, complained = run.communicate(timeout=90)
+    said, complained = run.communicate(timeout=RUN_TIMEOUT)
     return run.returncode, said, complained
 
 

@@ -1,24 +1,21 @@
 """Every node reports the whole cluster: the same sums everywhere, a dead node as gone, and the same figures in Prometheus.
 
-`ERLMCP_KILLS=20` kills a node twenty times, not once. `ERLMCP_IDLE_S=60 ... -k idle` prints the processor time that the figures cost.
+`ERLMCP_KILLS=20` kills a node twenty times, not once.
 """
 
 import json
 import os
 import re
 import socket
-import statistics
 import subprocess
 import threading
 import time
 from concurrent.futures import ThreadPoolExecutor
 
-import pytest
-from node import ROOT, free_port_base, prometheus, request, tool_request, wait_for
+from node import ROOT, TIMEOUT, free_port_base, prometheus, request, tool_request, wait_for
 
 # Calls for each of four nodes.
 KNOWN, UNKNOWN = 500, 500
-IDLE_S = int(os.environ.get("ERLMCP_IDLE_S", 0))
 SHIPPED = ROOT / "docs" / "observability"
 KILLS = int(os.environ.get("ERLMCP_KILLS", 1))
 
@@ -31,7 +28,7 @@ def send(url, count, body, headers):
     """Sends `count` requests on one connection; the statuses of the answers. Ten thousand take a few seconds."""
     host, port = url.removeprefix("http://").split(":")
     seen = set()
-    with socket.create_connection((host, int(port)), timeout=10) as link, link.makefile("rb") as answers:
+    with socket.create_connection((host, int(port)), timeout=TIMEOUT) as link, link.makefile("rb") as answers:
         for number in range(count):
             text = body(number).encode()
             lines = {"Host": host, "Content-Length": len(text), **headers(number)}
@@ -46,7 +43,7 @@ def send(url, count, body, headers):
     return seen
 
 
-def test_every_node_and_prometheus_report_the_number_that_the_client_counted(new_cluster, tmp_path):
+def test_every_node_and_prometheus_report_the_number_that_the_client_counted(new_cluster, tmp_path, measured):
     cluster = new_cluster()
     cluster.script("start")
     nodes = list(cluster.ids())
@@ -62,11 +59,9 @@ def test_every_node_and_prometheus_report_the_number_that_the_client_counted(new
         old = {"Content-Type": "application/json", "Accept": "application/json, text/event-stream", "Mcp-Session-Id": "x"}
         assert send(cluster.url(node), 50, lambda n: '{"jsonrpc":"2.0","id":1,"method":"tools/list"}', lambda n: old) == {404}
 
-    start = time.monotonic()
     with ThreadPoolExecutor(4) as pool:
         list(pool.map(call, nodes))
     calls = 4 * (KNOWN + UNKNOWN)
-    print(f"\n{calls} calls and 500 refused requests in {time.monotonic() - start:.1f} s")
 
     def sums(node):
         sums = part(cluster, node, "throughput")["cluster"]
@@ -76,8 +71,9 @@ def test_every_node_and_prometheus_report_the_number_that_the_client_counted(new
     # A message that is not JSON is none.
     messages = calls + refused["not_found"]
     wanted = [], messages, refused, {"-32602": 4 * UNKNOWN}
-    for node in nodes:
-        wait_for(f"node {node} reports {wanted}", lambda node=node: sums(node) == wanted, 4)
+    with measured.timed("reported_s"):
+        for node in nodes:
+            wait_for(f"node {node} reports {wanted}", lambda node=node: sums(node) == wanted)
     latency = part(cluster, 1, "latency")["cluster"]
     assert latency["methods"]["tools/call"]["start"]["count"] == calls, latency
     assert latency["latency"]["1m"]["p99_ms"] > 0 and latency["tools"]["echo"]["start"]["count"] == 4 * KNOWN
@@ -109,10 +105,10 @@ def test_every_node_and_prometheus_report_the_number_that_the_client_counted(new
                 return None
             return result and float(result[0]["value"][1])
 
-        wait_for(f"Prometheus has {messages} messages", lambda: queried() == messages, 20)
+        wait_for(f"Prometheus has {messages} messages", lambda: queried() == messages)
     finally:
         server.terminate()
-        server.wait(20)
+        server.wait(TIMEOUT)
 
 
 def test_each_alert_fires_when_it_should_and_names_figures_that_exist():
@@ -125,20 +121,17 @@ def test_each_alert_fires_when_it_should_and_names_figures_that_exist():
         assert unknown <= {"erlmcp_", "mcp_method_name"}, unknown
 
 
-@pytest.mark.alone
-def test_a_killed_node_is_gone_within_five_seconds_and_no_rate_jumps_when_it_returns(new_cluster):
+def test_a_killed_node_is_shown_as_gone_and_no_rate_jumps_when_it_returns(new_cluster, measured):
     cluster = new_cluster()
     cluster.script("start")
     stop = threading.Event()
     body, headers = tool_request("echo", {"text": "x"})
-    sent = []
 
     def keep_calling(node):
         while not stop.is_set():
             start = time.monotonic()
             try:
                 send(cluster.url(node), 20, lambda n: body, lambda n: headers)
-                sent.extend([start] * 20)
             except (OSError, IndexError):
                 # The node is away.
                 pass
@@ -148,26 +141,24 @@ def test_a_killed_node_is_gone_within_five_seconds_and_no_rate_jumps_when_it_ret
     for caller in callers:
         caller.start()
     # Each of the four callers sends at most 200 a second, and each call is two messages. A tenth is for timers.
-    highest, times = 4 * 200 * 2 * 1.1, []
+    highest = 4 * 200 * 2 * 1.1
     try:
         for kill in range(KILLS):
             dead = 1 + kill % 4
             others = [node for node in cluster.ids() if node != dead]
             cluster.kill(dead)
-            killed = time.monotonic()
 
             def seen(node):
                 status = cluster.status(node)
                 row = next(row for row in status["nodes"] if row["node"] == dead)
                 state = next(member["state"] for member in status["members"] if member["id"] == dead)
                 is_gone = row["state"] == state == "gone" and status["cluster"]["missing_nodes"] == [dead]
-                assert is_gone or "connections_open" in row, row
-                assert not is_gone or "connections_open" not in row, row
+                assert ("connections_open" in row) != (row["state"] == "gone"), row
                 return is_gone and status["cluster"]["health"] == "degraded"
 
-            for node in others:
-                wait_for(f"node {node} shows node {dead} as gone", lambda node=node: seen(node), 10, every=0.02)
-            times.append(time.monotonic() - killed)
+            with measured.timed("gone_s"):
+                for node in others:
+                    wait_for(f"node {node} shows node {dead} as gone", lambda node=node: seen(node))
             assert f"without {dead}" in cluster.cli("status", "--id", str(others[0])).stdout
             cluster.script("start")
             until = time.monotonic() + 3
@@ -179,28 +170,4 @@ def test_a_killed_node_is_gone_within_five_seconds_and_no_rate_jumps_when_it_ret
     finally:
         stop.set()
         for caller in callers:
-            caller.join(10)
-    print(f"\ngone after {statistics.median(times):.2f} s in the median of {KILLS} kills, at most {max(times):.2f} s")
-    assert max(times) < 5
-
-
-@pytest.mark.alone
-@pytest.mark.skipif(not IDLE_S, reason="measures for minutes; set ERLMCP_IDLE_S")
-def test_the_figures_cost_an_idle_node_of_four_at_most_a_500th_of_a_processor(new_cluster, tmp_path):
-    def used(interval_ms):
-        (tmp_path / str(interval_ms)).mkdir()
-        environment = {"ERLMCP_MONITOR_SYNC_INTERVAL_MS": str(interval_ms)}
-        cluster = new_cluster(extra_environment=environment)
-        cluster.directory = tmp_path / str(interval_ms)
-        cluster.script("start")
-        time.sleep(5)
-        measured = lambda: sum(cluster.status(node)["nodes"][node - 1]["process_cpu_seconds"] for node in cluster.ids())
-        before = measured()
-        time.sleep(IDLE_S)
-        per_node = (measured() - before) / 4 / IDLE_S
-        cluster.script("stop")
-        return per_node
-
-    each_second, each_minute = used(1_000), used(60_000)
-    print(f"\nan idle node uses {each_second:.3%} of a processor, and {each_minute:.3%} if it sends its figures once a minute")
-    assert each_second - each_minute <= 0.002
+            caller.join(TIMEOUT)

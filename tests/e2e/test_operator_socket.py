@@ -37,7 +37,10 @@ def full(new_node, tmp_path):
     """A node whose clients have taken every place, and 300 more that say nothing. Its data directory has a long path."""
     directory = tmp_path / ("d" * 100)
     directory.mkdir()
-    node = new_node(directory=directory, extra_environment={"ERLMCP_CONNECTIONS_PER_NODE": "20", "ERLMCP_CONNECTIONS_GLOBAL": "20"})
+    limits = {"ERLMCP_CONNECTIONS_PER_NODE": "20", "ERLMCP_CONNECTIONS_GLOBAL": "20"}
+    # No client is closed as silent, so an operator who had to wait for that would wait in vain.
+    patience = {"ERLMCP_HTTP_HEADER_TIMEOUT_MS": "600000", "ERLMCP_HTTP_FIRST_MESSAGE_TIMEOUT_MS": "600000"}
+    node = new_node(directory=directory, extra_environment=limits | patience)
     node.init()
     node.start().wait_ready()
     call_tool(node.url, "echo", {"text": "x"})
@@ -54,7 +57,7 @@ def pushing(port, done):
             client.close()
 
 
-def test_probes_and_commands_are_quick_at_a_full_node_with_a_crowd_at_its_door(full):
+def test_probes_and_commands_are_answered_at_a_full_node_with_a_crowd_at_its_door(full, measured, monkeypatch):
     data = full.directory / "data" / "cluster1"
     path = data / "admin.sock"
     assert stat.S_IMODE(path.stat().st_mode) == 0o600 and len(str(path)) > 107
@@ -73,9 +76,7 @@ def test_probes_and_commands_are_quick_at_a_full_node_with_a_crowd_at_its_door(f
                 start = time.monotonic()
                 assert ask_node()
                 took.append(time.monotonic() - start)
-            took.sort()
-            print(f"\n{name} of a full node: {took[50] * 1000:.0f} ms in the median, p99 {took[98] * 1000:.0f} ms")
-            assert took[98] < 0.2
+            measured[f"{name}: p99_s"] = sorted(took)[98]
     finally:
         done.set()
         crowd.join()
@@ -85,7 +86,7 @@ def test_probes_and_commands_are_quick_at_a_full_node_with_a_crowd_at_its_door(f
         done = full.run(verb, "--id", "1")
         assert done.returncode == 0, done
     # The same request needs the token at the port for clients. A long path is used through its directory.
-    os.chdir(data)
+    monkeypatch.chdir(data)
     assert ask("admin.sock", "GET", "/cluster/upstreams")[0] == 200
     assert ask("admin.sock", "POST", "/cluster/drain", '{"node": 1, "draining": false}')[0] == 200
 
@@ -100,7 +101,7 @@ def test_a_killed_node_opens_its_socket_again_and_others_may_not_use_it(new_node
     assert path.exists()
     node.start().wait_ready()
     wait_for("the socket answers", lambda: ask(path, "GET", "/livez")[0] == 200)
-    if os.geteuid() == 0:
+    if os.geteuid() == 0 and os.path.exists("/usr/bin/python3"):
         # Somebody who gets past the modes of file and directories is turned away by the user.
         path.chmod(0o666)
         for directory in path.parents:

@@ -4,12 +4,11 @@ import json
 import os
 import subprocess
 import sys
-import time
 from concurrent.futures import ThreadPoolExecutor
 from itertools import cycle
 
 import pytest
-from node import ROOT, call_tool, request, tool_request, wait_for
+from node import ROOT, TIMEOUT, call_tool, request, tool_request, wait_for
 
 FAKE = ROOT / "tests" / "upstream" / "fake_stdio.py"
 SDK_SERVER = ROOT / "tests" / "e2e" / "python" / "upstream_server.py"
@@ -76,11 +75,9 @@ def sdk_server():
     server = subprocess.Popen(words, stdout=subprocess.PIPE, stderr=subprocess.DEVNULL, text=True)
     yield server.stdout.readline().strip()
     server.terminate()
-    server.wait(10)
+    server.wait(TIMEOUT)
 
 
-# The server has one second to end each call. Beside other tests it can be too slow for that.
-@pytest.mark.alone
 def test_calls_whose_clients_do_not_come_back_are_cancelled_and_take_nothing(new_node, tmp_path, sdk_server):
     # One address may have half of all requests.
     gateway = f"[gateway]\nparked_ms = 3000\nqueue_requests_max = {2 * LEFT + 50}"
@@ -103,7 +100,5 @@ def test_calls_whose_clients_do_not_come_back_are_cancelled_and_take_nothing(new
     before = memory_mb()
     leave(LEFT)
     assert call_tool(node.url, "old__add", {"a": 1, "b": 2})["structuredContent"] == {"result": 3}, "others are served"
-    began = time.monotonic()
-    wait_for("no call is left", lambda: running() == 0, 13)
-    print(f"\n{LEFT} calls were ended after {time.monotonic() - began:.1f} s; {memory_mb() - before:.1f} MB more than before")
-    wait_for("the memory is free", lambda: memory_mb() < before + 8, 10)
+    wait_for("no call is left", lambda: running() == 0)
+    wait_for("the memory is free", lambda: memory_mb() < before + 8)

@@ -9,8 +9,7 @@ import time
 
 import pytest
 
-import netns
-from node import BINARY, ROOT
+from node import BINARY, ROOT, TIMEOUT
 
 PAGE = (ROOT / "docs" / "quick-start.md").read_text()
 # Commands, and the output below them if there is any.
@@ -35,10 +34,13 @@ def is_shown(expected, printed):
 
 
 @pytest.fixture
-def shell(tmp_path):
+def shell(root, tmp_path):
     """A shell in a copy of the project, in a network of its own, as the page uses the default ports."""
     for folder in ("scripts", "config", "examples"):
         shutil.copytree(ROOT / folder, tmp_path / folder)
+    # Without the upstreams that a user has appended.
+    config = tmp_path / "config" / "cluster.toml"
+    config.write_text(config.read_text().partition("\n[[upstream]]")[0])
     (tmp_path / "target").mkdir()
     (tmp_path / "target" / "release").symlink_to(BINARY.parent)
     # Without a network, pip accepts only packages that are there.
@@ -55,7 +57,6 @@ def shell(tmp_path):
     subprocess.run([tmp_path / "scripts" / "start-cluster.sh", "stop"], env=environment, capture_output=True)
 
 
-@pytest.mark.skipif(not netns.can_run(), reason="a network of its own needs root and iproute2")
 def test_the_commands_of_the_page_print_what_it_shows(shell):
     def run(commands):
         shell.stdin.write(f"{commands}\necho {END}\n")
@@ -64,7 +65,7 @@ def test_the_commands_of_the_page_print_what_it_shows(shell):
 
     assert len(STEPS) == 8
     for commands, expected in STEPS:
-        printed, end = run(commands), time.monotonic() + 15
+        printed, end = run(commands), time.monotonic() + TIMEOUT
         # Some answers need a few seconds, which people take to type the commands.
         while not is_shown(expected, printed) and commands.startswith(("call", "erlmcp-node")) and time.monotonic() < end:
             time.sleep(0.3)

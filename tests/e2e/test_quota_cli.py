@@ -38,9 +38,8 @@ def test_the_limit_is_shown_and_set_through_any_node(new_cluster, tmp_path):
     page = cluster.cli("quota", "show", "--id", "2").stdout
     assert page.startswith("limit 7: ") and "lease 8 s, 50 % guaranteed" in page.splitlines()[0] and "WAITS BECAUSE" in page, page
 
-    shares = show(cluster, 2)["nodes"]
-    assert all(0 <= share["renewed_ago_ms"] < 10_000 for share in shares), shares
-    assert all(0 < share["expires_in_ms"] <= 31_200 for share in shares), shares
+    is_fresh = lambda share: 0 <= share["renewed_ago_ms"] < 10_000 and 0 < (share["expires_in_ms"] or 0) <= 31_200
+    wait_for("the age and the end of each share", lambda: all(map(is_fresh, show(cluster, 2)["nodes"])))
     cluster.kill(1)
     cluster.script("start")
     wait_for("node 1 to have read the ledger", lambda: "in the configuration" in cluster.log_text(1))

@@ -7,19 +7,17 @@ import subprocess
 
 import pytest
 
-from node import BINARY
-
-pytestmark = pytest.mark.computes
+from node import program
 
 
-def run(program, *words):
-    done = subprocess.run([BINARY.parent / program, *words], capture_output=True, text=True)
+def run(name, *words):
+    done = subprocess.run([program(name), *words], capture_output=True, text=True)
     print(done.stdout, done.stderr)
     return done.returncode
 
 
 def test_no_state_of_one_node_breaks_the_limit_whatever_goes_wrong():
-    assert run("quota-model", "--minutes", "10") == 0
+    assert run("quota-model", "--minutes", "60") == 0
 
 
 def test_simulated_clusters_keep_the_limit_and_use_it():

@@ -3,16 +3,12 @@
 import re
 import time
 
-import pytest
 from node import call_tool, request, wait_for
 
 LEASE_S = 3.0
-# A node logs the loss after at most 2.75 s: 1 s between requests to other nodes, 1.5 s for elections, 0.25 s between checks.
-LOGGED_S = 3.5
 
 
-@pytest.mark.alone
-def test_without_a_majority_nodes_stay_ready_and_say_what_they_serve(new_cluster):
+def test_without_a_majority_nodes_stay_ready_and_say_what_they_serve(new_cluster, measured):
     cluster = new_cluster(extra_environment={"ERLMCP_QUOTA_LEASE_MS": str(int(LEASE_S * 1000))})
     cluster.script("start")
     leader = wait_for("a leader", cluster.leader)
@@ -21,9 +17,10 @@ def test_without_a_majority_nodes_stay_ready_and_say_what_they_serve(new_cluster
     left = (leader, learner)
 
     cluster.pause(*[node for node in voters if node != leader])
-    for node in left:
-        lost = lambda node=node: "no contact with a leader: too few of the 4 nodes" in cluster.log_text(node)
-        wait_for(f"the log of node {node} names the loss", lost, seconds=LOGGED_S)
+    with measured.timed("logged_s"):
+        for node in left:
+            lost = lambda node=node: "no contact with a leader: too few of the 4 nodes" in cluster.log_text(node)
+            wait_for(f"the log of node {node} names the loss", lost)
     end = time.monotonic() + 2 * LEASE_S
     while time.monotonic() < end:
         for node in left:
@@ -43,7 +40,7 @@ def test_without_a_majority_nodes_stay_ready_and_say_what_they_serve(new_cluster
 
     cluster.resume()
     for node in cluster.ids():
-        wait_for(f"node {node} ready", lambda node=node: request(f"{cluster.url(node)}/readyz")[0] == 200, seconds=10)
+        wait_for(f"node {node} ready", lambda node=node: request(f"{cluster.url(node)}/readyz")[0] == 200)
     for node in left:
         again = lambda node=node: "the cluster has a leader again" in cluster.log_text(node)
-        wait_for(f"the log of node {node} names its end", again, seconds=10)
+        wait_for(f"the log of node {node} names its end", again)

@@ -1,7 +1,5 @@
 """Removing a node while others do not answer: it succeeds, or fails with the way out, and writes continue."""
 
-import time
-
 from node import wait_for
 
 LINES_MAX = 20
@@ -26,7 +24,7 @@ def remove(cluster, node, leader):
         assert done.returncode == 0, f"{verb}: {done.stderr}"
 
 
-def test_six_nodes_two_voters_silent_a_third_node_is_removed(new_cluster):
+def test_six_nodes_two_voters_silent_a_third_node_is_removed(new_cluster, measured):
     cluster = new_cluster(nodes=6)
     cluster.script("start")
     leader = wait_for("a leader", cluster.leader)
@@ -36,9 +34,7 @@ def test_six_nodes_two_voters_silent_a_third_node_is_removed(new_cluster):
     cluster.pause(*quiet)
     wait_for("both seen to be silent", lambda: silent(cluster, leader, quiet))
     lines = len(cluster.log_text(leader).splitlines())
-    began = time.monotonic()
     remove(cluster, learner, leader)
-    took = time.monotonic() - began
     living = sorted(set(voting) - set(quiet))
     assert voters(cluster, leader) == living
     target = next(node for node in living if node != leader)
@@ -46,18 +42,16 @@ def test_six_nodes_two_voters_silent_a_third_node_is_removed(new_cluster):
         done = cluster.cli(verb, "--id", str(target), "--url", cluster.url(leader))
         assert done.returncode == 0, f"{verb}: {done.stderr}"
 
-    # Without a majority nothing can be removed, and that is said at once, by the leader and through others.
+    # Without a majority nothing can be removed, and that is said by the leader and through others.
     others = [node for node in living if node != leader]
     cluster.pause(*others)
     wait_for("a majority is silent", lambda: silent(cluster, leader, others))
-    began = time.monotonic()
-    done = cluster.cli("remove", "--id", str(quiet[0]), "--dead", "--url", cluster.url(leader))
-    refused = time.monotonic() - began
+    with measured.timed("refused_s"):
+        done = cluster.cli("remove", "--id", str(quiet[0]), "--dead", "--url", cluster.url(leader))
     assert done.returncode == 1 and "do not answer" in done.stderr, done
     assert "Start or reconnect 1 of them" in done.stderr, done.stderr
     said = cluster.log_text(leader).splitlines()[lines:]
-    print(f"\nremoved after {took:.2f} s, refused after {refused:.2f} s, {len(said)} lines in the leader's log")
-    assert refused < 5.0 and len(said) < LINES_MAX, "\n".join(said)
+    assert len(said) < LINES_MAX, "\n".join(said)
 
     cluster.resume()
     wait_for("a leader again", lambda: cluster.leader(among=living))

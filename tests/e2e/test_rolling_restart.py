@@ -10,12 +10,12 @@ import threading
 import time
 from pathlib import Path
 
-from node import MODERN_META, call_tool, is_zombie, request, wait_for
+from node import MODERN_META, TIMEOUT, call_tool, is_zombie, request, wait_for
 
 FAKE = Path(__file__).parents[1] / "upstream" / "fake_stdio.py"
-# How often the balancer looks, and how long a stopping node gives it; two looks must fit.
+# How often the balancer looks, and how long a stopping node gives it; two looks must fit, also on a busy machine.
 LOOK_S = 0.1
-NOTICE_MS = 500
+NOTICE_MS = 3_000
 # Shorter than the drain (drain.timeout_ms, 10 s): these calls may be cut by nobody.
 LONG_CALL_S = 0.7
 QUICK, LONG = 4, 2
@@ -39,7 +39,7 @@ class Balancer(threading.Thread):
     def look(self, port):
         while not self.stopped.is_set():
             try:
-                is_ready = request(f"http://127.0.0.1:{port}/readyz", timeout=2)[0] == 200
+                is_ready = request(f"http://127.0.0.1:{port}/readyz")[0] == 200
             except OSError:
                 is_ready = False
             (self.ready.add if is_ready else self.ready.discard)(port)
@@ -56,7 +56,7 @@ class Balancer(threading.Thread):
             port = ready[self.turn % len(ready)]
             self.taken[port] += 1
             try:
-                node = socket.create_connection(("127.0.0.1", port), timeout=5)
+                node = socket.create_connection(("127.0.0.1", port), timeout=TIMEOUT)
             except OSError:
                 client.close()
                 continue
@@ -91,7 +91,7 @@ class Caller(threading.Thread):
         body = json.dumps({"jsonrpc": "2.0", "id": 1, "method": "tools/call", "params": params})
         headers = {"Content-Type": "application/json", "Accept": "application/json, text/event-stream",
                    "MCP-Protocol-Version": "2026-07-28", "Mcp-Method": "tools/call", "Mcp-Name": self.tool}
-        connection = http.client.HTTPConnection("127.0.0.1", self.port, timeout=30)
+        connection = http.client.HTTPConnection("127.0.0.1", self.port, timeout=TIMEOUT)
         while not self.stopped.is_set():
             begun = time.monotonic()
             try:
@@ -137,7 +137,7 @@ def test_a_rolling_restart_fails_no_call(new_cluster, tmp_path):
     for caller in quick + long:
         caller.stopped.set()
     for caller in quick + long:
-        caller.join(30)
+        caller.join(TIMEOUT)
     balancer.stopped.set()
     failed = [failure for caller in quick + long for failure in caller.failed]
     print(f"\nrolling restart: {sum(c.answered for c in quick)} quick and {sum(c.answered for c in long)} calls of "
@@ -149,33 +149,23 @@ def upstream(name, script):
     return f'[[upstream]]\nname = "{name}"\ncommand = "/bin/sh"\nargs = ["-c", "{script}"]\n'
 
 
-def first_ready(node):
-    """Seconds until the node was ready, and what it said before."""
-    begun, said = time.monotonic(), set()
-
-    def ready():
-        status, _, text = request(f"{node.url}/readyz")
-        said.add(text.decode().strip())
-        return status == 200
-
-    wait_for("ready", ready, every=0.005)
-    return time.monotonic() - begun, said
-
-
 def test_a_node_is_ready_once_its_upstreams_were_tried(new_node, tmp_path):
     config = tmp_path / "cluster.toml"
-    config.write_text(upstream("slow", f"sleep 1; exec {sys.executable} {FAKE}") + upstream("broken", "exit 3"))
+    slow = f"until [ -e go ]; do sleep 0.05; done; exec {sys.executable} {FAKE}"
+    config.write_text(upstream("slow", slow) + upstream("broken", "exit 3"))
     node = new_node(config=config)
     node.init()
-    took, said = first_ready(node.start())
-    assert any("waiting for the first start of upstream slow" in text for text in said), said
-    assert 0.5 < took < 5, took
+    node.start()
+    wait_for("it waits", lambda: b"waiting for the first start of upstream slow" in request(f"{node.url}/readyz")[2])
+    (tmp_path / "go").touch()
+    # It would wait ten minutes for an upstream that is still starting.
+    node.wait_ready()
     assert call_tool(node.url, "late", {"s": 0}), "it is ready without what it serves"
 
 
 def test_a_client_that_comes_during_the_start_reads_the_instructions_of_the_upstreams(new_node, tmp_path):
     config = tmp_path / "cluster.toml"
-    config.write_text("[gateway]\nstart_wait_ms = 60000\n" + upstream("slow", f"sleep 1; exec {sys.executable} {FAKE}"))
+    config.write_text(upstream("slow", f"sleep 1; exec {sys.executable} {FAKE}"))
     node = new_node(config=config)
     node.init()
     node.start()
@@ -193,9 +183,10 @@ def test_a_client_that_comes_during_the_start_reads_the_instructions_of_the_upst
 
 def test_an_upstream_that_never_answers_delays_readiness_for_a_limited_time(new_node, tmp_path):
     config = tmp_path / "cluster.toml"
-    config.write_text("[gateway]\nstart_wait_ms = 700\n" + upstream("mute", "sleep 1000"))
-    node = new_node(config=config)
+    config.write_text(upstream("mute", "sleep 1000"))
+    node = new_node(config=config, extra_environment={"ERLMCP_GATEWAY_START_WAIT_MS": "3000"})
     node.init()
-    took, said = first_ready(node.start())
-    assert any("upstream mute" in text for text in said), said
-    assert took < 5, took
+    began = time.monotonic()
+    # The upstream has five minutes for its start.
+    node.start().wait_ready()
+    assert time.monotonic() - began >= 3, "it did not wait for the upstream"

@@ -11,6 +11,7 @@ import pytest
 from mcp import Client
 from mcp.client.stdio import StdioServerParameters
 from mcp.shared.exceptions import MCPError
+from node import TIMEOUT
 
 HERE = Path(__file__).parent
 QUIRKS = str(HERE.parent / "upstream" / "fake_quirks.py")
@@ -37,7 +38,7 @@ CALLS = [
 async def outcome(asked):
     """The result as the client shows it, without the members that name the server."""
     try:
-        async with asyncio.timeout(60):
+        async with asyncio.timeout(TIMEOUT):
             result = (await asked).model_dump(mode="json", by_alias=True, exclude_none=True, exclude={"meta", "ttl_ms", "cache_scope"})
     except MCPError:
         return "an error"
@@ -51,7 +52,7 @@ async def seen(server, tools):
     async def on_progress(done, total, message):
         progress.append((done, total, message))
 
-    async with Client(server, mode="legacy", read_timeout_seconds=60) as client:
+    async with Client(server, mode="legacy", read_timeout_seconds=TIMEOUT) as client:
         listed = await outcome(client.list_tools())
         # The node has tools of its own, and sorts all lists.
         names = tools or {tool["name"] for tool in listed["tools"]}
@@ -62,7 +63,7 @@ async def seen(server, tools):
         }
         if "add" in names:
             # The client reports progress beside the result.
-            async with asyncio.timeout(10):
+            async with asyncio.timeout(TIMEOUT):
                 while len(progress) < 3:
                     await asyncio.sleep(0.01)
             found["prompt"] = await outcome(client.get_prompt("review", {"code": "x"}))
@@ -90,7 +91,7 @@ def test_the_user_gets_the_same_directly_and_through_the_node(name, new_node, tm
 def compare(server, place, new_node, tmp_path):
     direct, tools = asyncio.run(seen(server, None))
     config = tmp_path / "cluster.toml"
-    config.write_text(f'[gateway]\nstart_wait_ms = 60000\n[[upstream]]\nname = "up"\n{place}\n')
+    config.write_text(f'[[upstream]]\nname = "up"\n{place}\n')
     node = new_node(config=config)
     node.init()
     node.start().wait_ready()

@@ -12,7 +12,7 @@ import mcp_types as types
 import pytest
 from mcp import Client
 from mcp.shared.exceptions import MCPError
-from node import Node, wait_for
+from node import TIMEOUT, Node, wait_for
 
 SERVER = Path(__file__).parent / "python" / "upstream_server.py"
 MODES = ["legacy", "auto"]
@@ -58,14 +58,14 @@ def started(kind, directory):
 
 
 async def tool_names(node, mode):
-    async with Client(f"{node.url}/mcp", mode=mode, read_timeout_seconds=10) as client:
+    async with Client(f"{node.url}/mcp", mode=mode, read_timeout_seconds=TIMEOUT) as client:
         return [tool.name for tool in (await client.list_tools()).tools]
 
 
 def run(node, mode, story, **words):
     async def within():
-        async with asyncio.timeout(60):
-            async with Client(f"{node.url}/mcp", mode=mode, read_timeout_seconds=30, **words) as client:
+        async with asyncio.timeout(TIMEOUT):
+            async with Client(f"{node.url}/mcp", mode=mode, read_timeout_seconds=TIMEOUT, **words) as client:
                 return await story(client)
 
     return asyncio.run(within())
@@ -104,6 +104,9 @@ def test_the_client_gets_what_the_upstream_offers(gateway, mode):
         assert result.content[0].text == "42" and result.structured_content == {"result": 42}
         result = await client.call_tool("count", {"to": 5}, progress_callback=on_progress)
         assert result.content[0].text == "counted to 5"
+        # The client reports progress beside the result.
+        while len(progress) < 5:
+            await asyncio.sleep(0.01)
         assert [step for step, _, _ in progress] == [1, 2, 3, 4, 5]
         assert progress[-1] == (5, 5, "step 5")
         result = await client.call_tool("fail", {"why": "on purpose"})
@@ -166,7 +169,7 @@ def test_a_killed_child_is_replaced_and_none_is_left_after_the_node(own_gateway)
             found = None
         return found if found != first else None
 
-    second = wait_for("another child", another, seconds=15, every=0.1)
+    second = wait_for("another child", another, every=0.1)
     assert own_gateway.stop() == 0
     wait_for("the child gone with the node", lambda: not Path(f"/proc/{second}").exists())
 

@@ -16,7 +16,7 @@ import time
 import urllib.request
 
 import pytest
-from node import ROOT, request, wait_for
+from node import ROOT, TIMEOUT, request, wait_for
 
 SECONDS = float(os.environ.get("ERLMCP_LISTEN_S", "10"))
 SERVER = ROOT / "tests" / "upstream" / "fake_state.py"
@@ -36,10 +36,10 @@ class Session:
         threading.Thread(target=self.listen, daemon=True).start()
 
     def post(self, message):
-        return request(self.url, message, self.headers, timeout=15)
+        return request(self.url, message, self.headers)
 
     def listen(self):
-        stream = urllib.request.urlopen(urllib.request.Request(self.url, headers=self.headers | {"Accept": "text/event-stream"}), timeout=60)
+        stream = urllib.request.urlopen(urllib.request.Request(self.url, headers=self.headers | {"Accept": "text/event-stream"}), timeout=TIMEOUT)
         # The node is killed when the test ends.
         with contextlib.suppress(ConnectionResetError):
             for line in stream:
@@ -55,7 +55,7 @@ class Session:
     def ask(self, method, **params):
         self.last += 1
         message = {"jsonrpc": "2.0", "id": self.last, "method": method, "params": params}
-        with urllib.request.urlopen(urllib.request.Request(self.url, json.dumps(message).encode(), self.headers), timeout=15) as answer:
+        with urllib.request.urlopen(urllib.request.Request(self.url, json.dumps(message).encode(), self.headers), timeout=TIMEOUT) as answer:
             # Questions wait for their answers, so each line counts when it comes.
             for line in answer:
                 line = line.removeprefix(b"data: ")
@@ -73,10 +73,10 @@ class Session:
     def text(self, tool):
         return self.call(tool)["content"][0]["text"]
 
-    def next_update(self, seconds=10):
-        message = self.told.get(timeout=seconds)
+    def next_update(self):
+        message = self.told.get(timeout=TIMEOUT)
         while message["method"].endswith("/list_changed"):
-            message = self.told.get(timeout=seconds)
+            message = self.told.get(timeout=TIMEOUT)
         assert message["method"] == "notifications/resources/updated", message
         return message["params"]["uri"]
 
@@ -139,18 +139,18 @@ def test_a_server_gets_the_roots_of_its_client_whenever_it_asks(start):
     client = Session(start(names=["a"]).url)
     assert "file:///here" in client.text("roots"), "it asked before its first call"
     client.post({"jsonrpc": "2.0", "method": "notifications/roots/list_changed"})
-    wait_for("no call was running when it asked again", lambda: "file:///here" in client.text("roots"), 10)
+    wait_for("no call was running when it asked again", lambda: "file:///here" in client.text("roots"))
 
 
 def test_a_server_that_works_on_a_task_is_not_ended_as_unused(start):
     node = start("shared", names=["a"], idle="idle_s = 1\n")
     pids = lambda: json.loads(request(f"{node.url}/cluster/status")[2])["upstreams"][0]["pids"]
     client = Session(node.url)
+    began = time.monotonic()
     assert client.call("work", task={"ttl": 4_000})["task"]["status"] == "working"
     working = pids()
-    time.sleep(2.5)
-    assert working and pids() == working
-    wait_for("it is ended when the task can be no more", lambda: not pids(), 15)
+    wait_for("it is ended when the task can be no more", lambda: pids() != working)
+    assert time.monotonic() - began >= 4 and not pids(), "it was ended while its task could still run"
 
 
 def test_a_client_that_only_listens_does_not_lose_its_server_to_another_one(start):
@@ -179,7 +179,7 @@ def test_a_client_that_only_listens_gets_changes_from_a_url_after_the_server_the
     behind.process.kill()
     behind.process.wait()
     behind.start().wait_ready()
-    assert listener.next_update(20) == "memo://1", "it may have changed meanwhile"
+    assert listener.next_update() == "memo://1", "it may have changed meanwhile"
     Session(behind.url).call("update")
     assert listener.next_update() == "memo://1"
 
@@ -193,19 +193,19 @@ def test_a_listener_gets_each_change_whatever_happens_behind_the_node(start, tmp
     listener = Session(node.url)
     listener.ask("resources/subscribe", uri="memo://1")
     end, changes, kills = time.monotonic() + SECONDS / 2, 0, 0
-    while time.monotonic() < end:
+    while time.monotonic() < end or changes < 3 or not kills:
         for _ in range(chance.randrange(3)):
             Session(node.url).call("work")
         if chance.random() < 0.4:
             children = [int(pid) for pid in os.popen(f"pgrep -P {node.process.pid}").read().split()]
             for pid in children:
-                os.kill(pid, signal.SIGKILL)
+                with contextlib.suppress(ProcessLookupError):
+                    os.kill(pid, signal.SIGKILL)
             kills += len(children)
         time.sleep(chance.uniform(0, 0.5))
         while not listener.told.empty():
             listener.told.get()
         file.write_text(str(changes))
         changes += 1
-        assert listener.next_update(15) == "memo://1", f"change {changes} of seed {seed}"
+        assert listener.next_update() == "memo://1", f"change {changes} of seed {seed}"
     print(f"\n{changes} changes and {kills} killed servers, ERLMCP_LISTEN_SEED={seed}")
-    assert changes > 2 and kills

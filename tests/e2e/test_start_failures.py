@@ -6,13 +6,13 @@ import socket
 import subprocess
 
 import pytest
-from node import free_port_base, request, wait_for
+from node import TIMEOUT, free_port_base, request, wait_for
 
 
 def last_line(node):
     """Starts a node that must not start; returns its exit code and its last line."""
     node.start()
-    code = node.process.wait(20)
+    code = node.process.wait(TIMEOUT)
     lines = [line for line in node.log_text().splitlines() if line.strip()]
     assert lines, "it said nothing"
     return code, lines[-1]
@@ -77,14 +77,14 @@ def test_a_second_process_on_the_same_directory_is_refused(new_node, tmp_path):
     first.start().wait_ready()
     second = new_node(base=free_port_base())
     second.start()
-    code = second.process.wait(20)
+    code = second.process.wait(TIMEOUT)
     line = second.log_text().splitlines()[-1]
     assert code != 0 and "in use by process" in line, line
     assert str(first.process.pid) in line, line
     assert request(f"{first.url}/readyz")[0] == 200
 
 
-@pytest.mark.skipif(os.geteuid() == 0, reason="root writes everywhere; the mounted form below covers root")
+@pytest.mark.skipif(os.geteuid() == 0, reason="root can write to every directory: only an ordinary user runs this test")
 def test_a_read_only_directory_is_named(new_node, tmp_path):
     node = new_node()
     node.init()
@@ -99,11 +99,10 @@ def mounted(directory, options):
 
 
 @pytest.fixture
-def small_disk(tmp_path):
+def small_disk(root, tmp_path):
     disk = tmp_path / "disk"
     disk.mkdir()
-    if mounted(disk, "size=160m").returncode != 0:
-        pytest.skip("mounting needs root")
+    assert mounted(disk, "size=160m").returncode == 0
     yield disk
     subprocess.run(["umount", "-l", str(disk)])
 
@@ -144,11 +143,11 @@ def test_a_first_start_with_little_space_says_so_and_goes_on_when_there_is_more(
     node = new_node(directory=small_disk)
     node.init()
     node.start()
-    wait_for("it is alive", lambda: request(f"{node.url}/livez")[0] == 200, 10)
-    status, _, body = request(f"{node.url}/readyz")
-    assert status == 503 and b"disk full" in body, body
+    wait_for("it is alive", lambda: request(f"{node.url}/livez")[0] == 200)
+    wait_for("it says why it is not ready", lambda: b"disk full" in request(f"{node.url}/readyz")[2])
+    assert request(f"{node.url}/readyz")[0] == 503
     subprocess.run(["mount", "-o", "remount,size=200m", str(small_disk)], check=True)
-    node.wait_ready(10)
+    node.wait_ready()
     assert node.stop() == 0
 
 
@@ -167,7 +166,7 @@ def test_another_clusters_secret_does_not_join(new_node, tmp_path):
     )
     joiner.init("--join", f"127.0.0.1:{founder.base + 1121}")
     joiner.start()
-    code = joiner.process.wait(30)
+    code = joiner.process.wait(TIMEOUT)
     line = joiner.log_text().splitlines()[-1]
     assert code != 0 and "secret" in line, line
 
@@ -192,7 +191,7 @@ def test_a_disk_that_becomes_full_is_logged_and_the_node_recovers(new_node, smal
         status, _, body = request(f"{node.url}/readyz")
         assert status == 503 and b"disk full" in body, body
         os.truncate(small_disk / "filler", 0)
-        wait_for("the word in the log", lambda: "disk full: this node accepts no writes" in node.log_text(), 5)
+        wait_for("the word in the log", lambda: "disk full: this node accepts no writes" in node.log_text())
         wait_for("ready when there is room", lambda: "disk full" not in request(f"{node.url}/readyz")[2].decode())
     finally:
         node.process.kill()

@@ -1,5 +1,7 @@
 """SIGTERM: first the node is not ready, then its clients leave, then its upstreams end. Health checks are answered until the end."""
 
+import http.client
+import itertools
 import json
 import signal
 import sys
@@ -7,38 +9,29 @@ import threading
 import time
 from pathlib import Path
 
-import pytest
-from node import call_tool, request, wait_for
-
-pytestmark = pytest.mark.alone
+from node import TIMEOUT, is_zombie, request, tool_request, wait_for
 
 FAKE = Path(__file__).parents[1] / "upstream" / "fake_stdio.py"
 NOTICE_S = 1.0
-EVERY_S = 0.02
-# From the last probe that failed to the end of the process.
-UNANSWERED_S_MAX = 0.2
 
 
 class Prober(threading.Thread):
-    """Asks the paths again and again until nobody has answered for a second."""
+    """Asks the paths again and again until one is not answered. Then it notes the time, and which of `pids` still run."""
 
-    def __init__(self, url, paths):
+    def __init__(self, url, paths, pids):
         super().__init__(daemon=True)
-        self.url, self.paths = url, paths
-        self.answers, self.failures = [], []
+        self.url, self.paths, self.pids = url, paths, pids
+        self.answers, self.failed_at, self.running = [], None, None
 
     def run(self):
-        last = time.monotonic()
-        while time.monotonic() - last < 1:
-            for path in self.paths:
-                begun = time.monotonic()
-                try:
-                    status = request(f"{self.url}{path}", timeout=2)[0]
-                    last = time.monotonic()
-                    self.answers.append((begun, path, status, last - begun))
-                except OSError as error:
-                    self.failures.append((begun, path, repr(error)))
-            time.sleep(EVERY_S)
+        for path in itertools.cycle(self.paths):
+            begun = time.monotonic()
+            try:
+                self.answers.append((begun, path, request(f"{self.url}{path}")[0]))
+            except (OSError, http.client.HTTPException):
+                self.failed_at, self.running = begun, [pid for pid in self.pids if not is_zombie(pid)]
+                return
+            time.sleep(0.005)
 
 
 def config_of_nine_upstreams(tmp_path):
@@ -52,62 +45,51 @@ def config_of_nine_upstreams(tmp_path):
     return config
 
 
-def test_probes_are_answered_until_the_process_ends(new_node, tmp_path):
-    notice = {"ERLMCP_DRAIN_NOTICE_MS": str(int(NOTICE_S * 1000))}
-    node = new_node(config=config_of_nine_upstreams(tmp_path), extra_environment=notice)
+def test_probes_are_answered_until_clients_and_upstreams_have_ended(new_node, tmp_path, measured):
+    drain = {"ERLMCP_DRAIN_NOTICE_MS": str(int(NOTICE_S * 1000)), "ERLMCP_DRAIN_TIMEOUT_MS": "3600000"}
+    node = new_node(config=config_of_nine_upstreams(tmp_path), extra_environment=drain)
     node.init()
     node.start().wait_ready()
-
-    def all_run():
-        upstreams = json.loads(request(f"{node.url}/cluster/status")[2])["upstreams"]
-        return len(upstreams) == 9 and all(one["state"] == "ready" for one in upstreams)
-
-    wait_for("nine upstreams", all_run)
-    prober = Prober(node.url, ["/livez", "/readyz", "/readyz?drain=404", "/cluster/status"])
+    status = lambda: json.loads(request(f"{node.url}/cluster/status")[2])
+    wait_for("nine upstreams", lambda: [one["state"] for one in status()["upstreams"]] == ["ready"] * 9)
+    pids = [pid for one in status()["upstreams"] for pid in one["pids"]]
+    # The node cannot end while this call runs.
+    caller = http.client.HTTPConnection("localhost", node.base)
+    caller.request("POST", "/mcp", *tool_request("up1__hang", {}))
+    wait_for("the call runs", lambda: status()["serving"]["calls"] == 1)
+    prober = Prober(node.url, ["/livez", "/readyz", "/readyz?drain=404", "/cluster/status"], pids)
     prober.start()
-    wait_for("the prober at work", lambda: len(prober.answers) > 8)
-    ended = []
-    waiter = threading.Thread(target=lambda: (node.process.wait(), ended.append(time.monotonic())))
-    waiter.start()
-    node.process.send_signal(signal.SIGTERM)
+
     stopped = time.monotonic()
+    node.process.send_signal(signal.SIGTERM)
     wait_for("unready", lambda: request(f"{node.url}/readyz")[0] == 503, every=0.001)
-    unready = time.monotonic() - stopped
-    served = 0
-    while time.monotonic() - stopped < NOTICE_S * 0.8:
-        call_tool(node.url, "cluster_members", {}) if served % 10 == 0 else request(f"{node.url}/livez")
-        served += 1
-    refused = wait_for("refused", lambda: (answer := request(f"{node.url}/mcp", {}))[0] == 503 and answer)
-    refused_after = time.monotonic() - stopped
-    assert refused[1]["Retry-After"] and refused[1]["Connection"] == "close", refused
+    unready = time.monotonic()
+    body, headers = tool_request("cluster_members", {})
+    refused = wait_for("refused", lambda: (answer := request(f"{node.url}/mcp", body.encode(), headers))[0] != 200 and answer)
+    assert time.monotonic() - stopped >= NOTICE_S, "a call was refused while load balancers may still send some"
+    assert refused[0] == 503 and refused[1]["Retry-After"] and refused[1]["Connection"] == "close", refused
     assert json.loads(refused[2])["error"]["code"] == 50304, refused
-    waiter.join(30)
-    prober.join(5)
-    assert ended and node.process.returncode == 0, node.log_text()
-    took = ended[0] - stopped
-    early = [failure for failure in prober.failures if failure[0] < ended[0] - UNANSWERED_S_MAX]
-    assert not early, (took, [(f[0] - stopped, *f[1:]) for f in early])
-    last = max(begun for begun, *_ in prober.answers)
-    slowest = max(seconds for *_, seconds in prober.answers)
-    print(f"\nSIGTERM: unready after {unready * 1000:.0f} ms, clients refused after {refused_after:.2f} s, ended after "
-          f"{took:.2f} s; last answered probe {(ended[0] - last) * 1000:.0f} ms before, slowest {slowest * 1000:.0f} ms, "
-          f"{len(prober.answers)} answered")
-    assert refused_after >= NOTICE_S * 0.8
-    after = {path: {status for begun, own, status, _ in prober.answers if own == path and begun > stopped + unready}
-             for path in prober.paths}
+    wait_for("each probe once more", lambda: sum(begun > unready for begun, *_ in prober.answers) > len(prober.paths))
+
+    caller.close()
+    wait_for("the node ends", lambda: node.process.poll() is not None, every=0.005)
+    ended = time.monotonic()
+    prober.join(TIMEOUT)
+    assert node.process.returncode == 0, node.log_text()
+    assert prober.running == [], "a probe was not answered while the node still ended its upstreams"
+    measured["unanswered_s"] = ended - prober.failed_at
+    after = {path: {code for begun, own, code in prober.answers if own == path and begun > unready} for path in prober.paths}
     assert after == {"/livez": {200}, "/readyz": {503}, "/readyz?drain=404": {404}, "/cluster/status": {200}}, after
 
 
-def test_a_second_signal_stops_at_once(new_node):
-    node = new_node(extra_environment={"ERLMCP_DRAIN_NOTICE_MS": "60000"})
+def test_a_second_signal_ends_a_notice_of_ten_minutes(new_node):
+    node = new_node(extra_environment={"ERLMCP_DRAIN_NOTICE_MS": "600000"})
     node.init()
     node.start().wait_ready()
     node.process.send_signal(signal.SIGTERM)
     wait_for("unready", lambda: b"stopping" in request(f"{node.url}/readyz")[2])
-    start = time.monotonic()
     node.process.send_signal(signal.SIGTERM)
-    assert node.process.wait(10) == 0
-    assert time.monotonic() - start < 5
+    assert node.process.wait(TIMEOUT) == 0
 
 
 def initialize(node):

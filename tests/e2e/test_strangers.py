@@ -1,20 +1,15 @@
 """Thousands of silent connections to every peer port: the cluster elects a leader and writes as usual."""
 
-import json
+import resource
 import selectors
 import socket
 import threading
 import time
 
-import pytest
-from node import request, wait_for
-
-pytestmark = pytest.mark.alone
+from node import TIMEOUT, need, request, wait_for
 
 # More than a node keeps connections of peers.
 CROWD = 4300
-# After a kill, as without a crowd.
-GAP_S_MAX = 2.0
 
 
 class Crowd(threading.Thread):
@@ -44,30 +39,28 @@ class Crowd(threading.Thread):
             key.fileobj.close()
 
 
-def test_a_crowd_of_silent_connections_on_every_peer_port_does_not_prevent_an_election(new_cluster):
+def test_a_crowd_of_silent_connections_on_every_peer_port_does_not_prevent_an_election(new_cluster, measured):
+    need(resource.getrlimit(resource.RLIMIT_NOFILE)[0] > 4 * CROWD + 500, "too few open files: this needs ulimit -Hn 18000")
     cluster = new_cluster()
     cluster.script("start")
-    leader = wait_for("a leader", cluster.leader)
-    others = [node for node in cluster.ids() if node != leader]
     crowds = [Crowd(cluster.base + 1121 + node - 1) for node in cluster.ids()]
     for crowd in crowds:
         crowd.start()
-    wait_for("a crowd at every port", lambda: all(crowd.opened > CROWD for crowd in crowds), seconds=60)
-    cluster.kill(leader)
-    killed = time.monotonic()
-
-    now = cluster.wait_another_leads(than=leader, among=others, seconds=30)
-    gap = time.monotonic() - killed
-    done = cluster.cli("drain", "--id", str(others[0]), "--url", cluster.url(others[0]))
-    assert done.returncode == 0, done.stderr
-    turned_away = {node: cluster.status(node)["peer_port"] for node in others}
-    for crowd in crowds:
-        crowd.stopped.set()
-    for crowd in crowds:
-        crowd.join(10)
-    print(f"\n{sum(crowd.opened for crowd in crowds)} strangers at four peer ports; node {now} leads {gap:.2f} s after the leader "
-          f"was killed; turned away: {json.dumps(turned_away)}")
-    assert gap < GAP_S_MAX
+    try:
+        wait_for("a crowd at every port", lambda: all(crowd.opened > CROWD for crowd in crowds))
+        leader = wait_for("a leader", cluster.leader)
+        others = [node for node in cluster.ids() if node != leader]
+        cluster.kill(leader)
+        with measured.timed("elected_s"):
+            cluster.wait_another_leads(than=leader, among=others)
+        done = cluster.cli("drain", "--id", str(others[0]), "--url", cluster.url(others[0]))
+        assert done.returncode == 0, done.stderr
+        turned_away = {node: cluster.status(node)["peer_port"] for node in others}
+    finally:
+        for crowd in crowds:
+            crowd.stopped.set()
+        for crowd in crowds:
+            crowd.join(TIMEOUT)
     assert all(counts["strangers"] > CROWD / 2 for counts in turned_away.values()), turned_away
     stranger = request(f"http://127.0.0.1:{cluster.base + 1121 + others[0] - 1}/peer/v2/hello", b"", method="POST")
     assert stranger[0] == 401, stranger

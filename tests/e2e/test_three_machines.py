@@ -8,9 +8,8 @@ import subprocess
 
 import pytest
 
-import netns
 from netns import ip
-from node import BINARY, NO_BALANCER, ROOT, wait_for
+from node import BINARY, ROOT, SETTINGS, TIMEOUT, wait_for
 
 PAGE = (ROOT / "docs" / "cluster-setup.md").read_text().split("\n## As a service")[0]
 MACHINES = {1: "10.0.0.1", 2: "10.0.0.2", 3: "10.0.0.3", 4: "10.0.0.4"}
@@ -36,7 +35,7 @@ class Machines:
             (tools / name).write_text(REMOTE)
             (tools / name).chmod(0o755)
         clean = {key: value for key, value in os.environ.items() if not key.startswith("ERLMCP_")}
-        self.environment = clean | NO_BALANCER | {"PATH": f"{tools}:{os.environ['PATH']}"}
+        self.environment = clean | SETTINGS | {"PATH": f"{tools}:{os.environ['PATH']}"}
 
     def lay(self):
         ip("netns", "add", f"{self.tag}hub")
@@ -59,7 +58,7 @@ class Machines:
     def run(self, machine, script, **words):
         """Runs `script` on a machine to its end; returns its output."""
         cwd = self.directory / MACHINES[machine]
-        done = subprocess.run(self.words(machine, script), cwd=cwd, env=self.environment, capture_output=True, text=True, timeout=60, **words)
+        done = subprocess.run(self.words(machine, script), cwd=cwd, env=self.environment, capture_output=True, text=True, timeout=TIMEOUT, **words)
         if done.returncode != 0:
             # Not an assertion: a node may not answer yet, and `wait_for` asks again.
             raise OSError(f"{script}: {done.stdout}{done.stderr}")
@@ -83,7 +82,7 @@ class Machines:
             subprocess.run(["ip", "netns", "del", name], capture_output=True)
 
 
-@pytest.mark.skipif(not netns.can_run(), reason="network namespaces need root and iproute2")
+@pytest.mark.usefixtures("root")
 def test_the_commands_of_the_page_form_a_cluster_add_a_machine_and_replace_a_lost_one(tmp_path):
     everywhere, first, second, *fourth, lost = re.findall(r"^```sh\n(.*?)^```$", PAGE, re.DOTALL | re.MULTILINE)
     lines = [line for block in (everywhere, first, second) for line in block.splitlines()]
@@ -96,7 +95,7 @@ def test_the_commands_of_the_page_form_a_cluster_add_a_machine_and_replace_a_los
     def wait_formed(among, members):
         for machine in among:
             formed = lambda machine=machine: status(machine)["cluster"]["formation"] == "formed" and status(machine)["node"]["ready"]
-            wait_for(f"machine {machine} shows a formed cluster", formed, seconds=60, every=0.3)
+            wait_for(f"machine {machine} shows a formed cluster", formed, every=0.3)
             wait_for(f"machine {machine} shows {members}", lambda machine=machine: [one["id"] for one in status(machine)["members"]] == members)
             assert status(machine)["node"]["id"] == machine
 

@@ -5,7 +5,7 @@ import re
 import sys
 from pathlib import Path
 
-from node import BINARY, ROOT, call_tool, wait_for
+from node import ROOT, call_tool, program, wait_for
 from test_conformance import tool_names
 
 PAGE = (ROOT / "docs" / "tools.md").read_text()
@@ -23,7 +23,7 @@ def test_the_page_shows_the_example_files():
 def test_the_examples_answer_through_a_node_with_the_configuration_of_the_page(new_node, tmp_path):
     (tmp_path / "examples").symlink_to(ROOT / "examples")
     (tmp_path / "target").mkdir()
-    (tmp_path / "target" / "debug").symlink_to(BINARY.parent)
+    (tmp_path / "target" / "debug").symlink_to(program("hello-tools").parent)
     config = tmp_path / "cluster.toml"
     config.write_text("\n".join(blocks("toml")))
     path = f"{Path(sys.executable).parent}:{os.environ['PATH']}"

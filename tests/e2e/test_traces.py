@@ -12,7 +12,7 @@ from pathlib import Path
 import pytest
 import trustme
 from mcp import Client
-from node import MODERN_META, call_tool, request, tool_request, wait_for
+from node import call_tool, request, tool_request, wait_for
 from opentelemetry import trace
 from opentelemetry.exporter.otlp.proto.http.trace_exporter import OTLPSpanExporter
 from opentelemetry.sdk.resources import Resource
@@ -22,8 +22,7 @@ from otlp import Collector, attributes
 
 UPSTREAM = str(Path(__file__).parent / "python" / "upstream_server.py")
 SERVER, CLIENT = 2, 3  # Kinds of spans in the protocol.
-# Servers in Python take their time to start beside other tests, and the node is ready only then.
-QUICK = {"OTEL_BSP_SCHEDULE_DELAY": "100", "OTEL_METRIC_EXPORT_INTERVAL": "200", "ERLMCP_GATEWAY_START_WAIT_MS": "60000"}
+QUICK = {"OTEL_BSP_SCHEDULE_DELAY": "100", "OTEL_METRIC_EXPORT_INTERVAL": "200"}
 
 
 @pytest.fixture(scope="module")
@@ -110,7 +109,7 @@ def test_errors_headers_and_bad_contexts(collector, web, new_node, tmp_path):
     config = tmp_path / "cluster.toml"
     config.write_text(f'[telemetry]\ntrace_sample_ratio = 0.0\n[[upstream]]\nname = "web"\nurl = "{web}"\n')
     environment = QUICK | {"OTEL_EXPORTER_OTLP_ENDPOINT": collector.url, "ERLMCP_TELEMETRY_FORMAT": "json", "ERLMCP_LOG": "debug"}
-    node = new_node(config=config, extra_environment=environment | {"ERLMCP_HTTP_REQUEST_TIMEOUT_MS": "1000"})
+    node = new_node(config=config, extra_environment=environment | {"ERLMCP_HTTP_REQUEST_TIMEOUT_MS": "10000"})
     node.init()
     node.start().wait_ready()
     wait_for("the node has found the collector", lambda: "sending traces" in node.log_text())
@@ -129,7 +128,7 @@ def test_errors_headers_and_bad_contexts(collector, web, new_node, tmp_path):
     parent = lambda trace, span="b7ad6b7169203331": f"00-{trace}-{span}-01"
     traces = {name: f"{number:032x}" for number, name in enumerate(["tool_error", "timeout", "-32602", "header", "both"], 1)}
     assert call("fail", {"why": "x"}, {"traceparent": parent(traces["tool_error"])})["result"]["isError"]
-    assert "error" in call("sleep", {"seconds": 30}, {"traceparent": parent(traces["timeout"])})
+    assert "error" in call("sleep", {"seconds": 3600}, {"traceparent": parent(traces["timeout"])})
     assert "error" in call("no such tool", {}, {"traceparent": parent(traces["-32602"])})
     assert "result" in call("add", {"a": 1, "b": 1}, {}, traceparent=parent(traces["header"]))
     assert "result" in call("add", {"a": 1, "b": 1}, {"traceparent": parent(traces["both"])}, traceparent=parent("f" * 32))

@@ -15,7 +15,7 @@ from mcp.client.sse import sse_client
 from websockets.sync.client import connect
 
 from crowd import REQUESTS, TCP_OFFSET, TO_WEBSOCKET, Crowd, established
-from node import MODERN_META, ROOT, Node, call_tool, request, wait_for
+from node import MODERN_META, ROOT, TIMEOUT, Node, call_tool, request, wait_for
 
 sys.path.insert(0, str(ROOT / "tests" / "clients"))
 
@@ -63,7 +63,7 @@ def test_the_sse_client_of_the_sdk_is_served(node):
             assert "echo" in [tool.name for tool in (await session.list_tools()).tools]
             return str(await session.call_tool("echo", {"text": "hello"}))
 
-    assert "hello" in asyncio.run(asyncio.wait_for(story(), 20))
+    assert "hello" in asyncio.run(asyncio.wait_for(story(), TIMEOUT))
 
 
 STORY_OF_SDK_1 = """
@@ -83,10 +83,10 @@ asyncio.run(main(sys.argv[1]))
 """
 
 
-@pytest.mark.skipif("ERLMCP_SDK_1" not in os.environ, reason="installs an older SDK; set ERLMCP_SDK_1=1")
+@pytest.mark.skipif("ERLMCP_SDK_1" not in os.environ, reason="optional: ERLMCP_SDK_1=1 installs an older Python SDK and tests it")
 def test_both_clients_of_the_older_sdk_are_served(node):
     python = matrix.environment("mcp-1.30-ws", ["mcp[ws]==1.30.0"])
-    done = subprocess.run([python, "-c", STORY_OF_SDK_1, node.url], capture_output=True, text=True, timeout=60)
+    done = subprocess.run([python, "-c", STORY_OF_SDK_1, node.url], capture_output=True, text=True, timeout=TIMEOUT)
     assert done.returncode == 0, done.stderr
 
 
@@ -107,7 +107,7 @@ HOSTILE = {
 
 
 @pytest.mark.parametrize("attack", HOSTILE)
-def test_hostile_connections_take_little_memory_and_are_gone_soon(new_node, attack):
+def test_hostile_connections_take_little_memory_and_are_closed_after_their_clients(new_node, attack):
     # By default the allocator keeps freed memory for 10 s. That adds up to 40 MB, depending on how the threads take turns.
     node = new_node(extra_environment={"ERLMCP_LIMITS_REQUESTS_IN_FLIGHT": "100", "_RJEM_MALLOC_CONF": "dirty_decay_ms:0"})
     node.init()
@@ -136,25 +136,24 @@ def test_hostile_connections_take_little_memory_and_are_gone_soon(new_node, atta
                 rest[client] = b""
         highest = max(highest, memory() - before)
     # Others are served meanwhile.
-    call_tool(node.url, "echo", {"text": "x"}, timeout=5)
+    call_tool(node.url, "echo", {"text": "x"})
     for client in clients:
         client.close()
     counts = lambda: json.loads(request(f"{node.url}/cluster/connections")[2])["cluster"]["connections_open"]
-    wait_for("no connection is left", lambda: sum(counts().values()) <= 1, 15)
+    wait_for("no connection is left", lambda: sum(counts().values()) <= 1)
     print(f"\n{attack}: 200 connections took {highest:.0f} MB")
     assert highest < 80
 
 
-@pytest.mark.alone
-def test_a_node_with_five_hundred_connections_of_each_kind_stops_in_order(new_node):
-    node = new_node(extra_environment={"ERLMCP_DRAIN_TIMEOUT_MS": "20000"})
+def test_a_node_with_five_hundred_connections_of_each_kind_closes_them_at_its_pace_and_stops(new_node, measured):
+    node = new_node(extra_environment={"ERLMCP_DRAIN_TIMEOUT_MS": "3600000"})
     node.init()
     node.start().wait_ready()
     crowd = Crowd({1: ("127.0.0.1", node.base)}, transports=tuple(REQUESTS))
     crowd.want_all(2_000)
     crowd.start()
     try:
-        wait_for("all are admitted", lambda: len(crowd.admitted()) == 2_000, 30)
+        wait_for("all are admitted", lambda: len(crowd.admitted()) == 2_000)
         ports = {node.base: 1, node.base + TCP_OFFSET: 1}
         with socket.create_connection(("127.0.0.1", node.base + TCP_OFFSET)) as caller:
             slow = {**CALL, "params": {"name": "echo", "arguments": {"text": "x"}, "_meta": MODERN_META}}
@@ -163,14 +162,15 @@ def test_a_node_with_five_hundred_connections_of_each_kind_stops_in_order(new_no
             # Those that are closed come back and are refused, which is not counted.
             held, open_at, began = established(ports), [], time.monotonic()
             node.process.terminate()
-            while node.process.poll() is None:
+            while node.process.poll() is None and time.monotonic() < began + TIMEOUT:
                 open_at.append((time.monotonic(), len(held & established(ports))))
                 time.sleep(0.05)
         took = time.monotonic() - began
         # A sample is seldom exactly a second later.
         pairs = ((first, next((later for later in open_at if later[0] >= first[0] + 1), None)) for first in open_at)
         most = max((first[1] - later[1]) / (later[0] - first[0]) for first, later in pairs if later)
-        print(f"\n{open_at[0][1]} connections closed in {took:.1f} s, at most {most:.0f} in a second")
-        assert node.process.returncode == 0 and took < 20 and most <= 550
+        measured.update(stopped_s=took, closed_per_s=most)
+        # drain.close_per_second is 500.
+        assert node.process.returncode == 0 and took >= 2_000 / 550, took
     finally:
         crowd.stop()

@@ -7,8 +7,6 @@ import threading
 import time
 from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
 
-import pytest
-
 from node import MODERN_META, call_tool
 
 CLIENTS = int(os.environ.get("ERLMCP_UNREAD_CLIENTS", "60"))

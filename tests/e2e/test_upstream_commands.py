@@ -7,7 +7,7 @@ import sys
 import threading
 import time
 
-from node import ROOT, MODERN_META, call_tool, request, wait_for
+from node import MODERN_META, ROOT, TIMEOUT, call_tool, request, wait_for
 
 FAKE = ROOT / "tests" / "upstream" / "fake_stdio.py"
 CALLS_A_SECOND = 100
@@ -48,7 +48,7 @@ class Calls(threading.Thread):
 
     def stop(self):
         self.over.set()
-        self.join(15)
+        self.join(TIMEOUT)
         assert not self.failures, self.failures[:3]
         assert self.done > 0
 
@@ -73,7 +73,7 @@ def test_upstreams_change_while_clients_call_and_nothing_fails(new_node, tmp_pat
     assert done.returncode == 0 and done.stdout == tried.stdout, done.stderr
     for part in ["new: added", "removed: removed", "changed: changed", "Restart the node for: raft.heartbeat_ms"]:
         assert part in done.stdout, done.stdout
-    wait_for("the new tools", lambda: "added__echo" in (now := tools(node)) and not {"removed__echo", "changed__echo"} & now, seconds=2)
+    wait_for("the new tools", lambda: "added__echo" in (now := tools(node)) and not {"removed__echo", "changed__echo"} & now)
     assert pids()["kept"] == before["kept"], "what did not change goes on"
 
     config.write_text("[[upstream]\n")
@@ -89,7 +89,7 @@ def test_upstreams_change_while_clients_call_and_nothing_fails(new_node, tmp_pat
         node.process.send_signal(ignored)
     node.process.send_signal(signal.SIGHUP)
     # One upstream alone has no prefix; the names with one still work for clients that know them.
-    wait_for("SIGHUP does the same", lambda: tools(node) == {name for name in tools(node) if "__" not in name}, seconds=5)
+    wait_for("SIGHUP does the same", lambda: tools(node) == {name for name in tools(node) if "__" not in name})
     assert node.process.poll() is None
     calls.stop()
     assert node.stop() == 0

@@ -16,6 +16,7 @@ const SILENT: &[(&str, &str)] = &[
     ("load/src/benchmark/head.html", "Title and style of the page of a benchmark"),
     ("raft/tests/fixtures/format1.txt", "A data store of the first format, for tests"),
     ("rustfmt.toml", "Format of Rust code"),
+    ("tests/conformance/package.json", "Versions of the official conformance suite"),
 ];
 
 const HEAD: &str = "# Manifest

@@ -19,7 +19,7 @@ impl SmallDisk {
         let status =
             Command::new("mount").args(["-t", "tmpfs", "-o", &size, "tmpfs"]).arg(dir.path()).status();
         if !status.is_ok_and(|status| status.success()) {
-            eprintln!("\n=== SKIPPED: cannot mount a tmpfs (not root?); the full disk was NOT tried ===\n");
+            skip("no root: these tests make namespaces or mount file systems");
             return None;
         }
         Some(Self { dir })
@@ -34,6 +34,16 @@ impl Drop for SmallDisk {
     fn drop(&mut self) {
         let status = Command::new("umount").arg("--lazy").arg(self.dir.path()).status();
         assert!(status.is_ok_and(|status| status.success()), "{} stays mounted", self.dir.path().display());
+    }
+}
+
+/// Says why a test does not run, also to `scripts/test.sh`. In CI the test fails instead.
+fn skip(reason: &str) {
+    assert!(std::env::var_os("CI").is_none_or(|value| value.is_empty()), "{reason}");
+    eprintln!("skipped: {reason}");
+    if let Some(list) = std::env::var_os("SKIPPED_TESTS_FILE") {
+        let mut list = std::fs::File::options().create(true).append(true).open(list).unwrap();
+        std::io::Write::write_all(&mut list, format!("{reason}\n").as_bytes()).unwrap();
     }
 }
 
