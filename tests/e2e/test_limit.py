@@ -122,6 +122,7 @@ def test_the_limit_is_kept_and_used_whatever_happens_to_nodes(limited, measured)
 
     crowd.want_all(0)
     crowd.want(n4=PUSHING)
+    wait_for("the clients of the other nodes have left", lambda: not any(count for node, count in watch.count().items() if node != 4))
     wait_full(watch, measured, "all demand on one node", LIMIT * 95 // 100)
     never_above(watch)
 
