@@ -1,7 +1,7 @@
 //! The shipped configuration files, `docs/configuration.md` and `docs/metrics.md` say exactly what the
 //! program does.
 //!
-//! The two pages are made from the table of keys and the table of figures: after a change of one,
+//! The two pages are made from the table of keys and the table of metrics: after a change of one,
 //! `ERLMCP_REWRITE=1 cargo test --test config_files` writes them anew.
 #![allow(clippy::unwrap_used, reason = "a test that cannot read its files has failed")]
 

@@ -8,7 +8,7 @@ import ctypes
 import os
 import subprocess
 
-from node import BINARY, SETTINGS, request, wait_for
+from node import BINARY, SETTINGS, clean_environment, request, wait_for
 
 # Nothing outside this machine sees them. Test processes that run side by side reach their nodes at addresses of their own.
 CLIENTS, PEERS = f"10.{80 + int(os.environ.get('PYTEST_XDIST_WORKER', 'gw0')[2:])}", "10.78.0"
@@ -83,7 +83,6 @@ class Apart:
             ip("link", "set", "peers", "up", namespace=own)
 
     def environment(self, node):
-        clean = {key: value for key, value in os.environ.items() if not key.startswith("ERLMCP_")}
         own = {
             "ERLMCP_DATA_DIR": str(self.directory / "data"),
             "ERLMCP_CLUSTER_NODES": ",".join(f"{n}={PEERS}.{n}:9200" for n in self.ids()),
@@ -93,7 +92,7 @@ class Apart:
             "ERLMCP_CONFIG": os.devnull,
             **SETTINGS,
         }
-        return clean | own | self.extra_environment
+        return clean_environment() | own | self.extra_environment
 
     def start(self):
         for node in self.ids():

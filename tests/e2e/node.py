@@ -35,6 +35,11 @@ SETTINGS = {
 }
 
 
+def clean_environment():
+    """The variables of this process, without those that a node would read."""
+    return {key: value for key, value in os.environ.items() if not key.startswith("ERLMCP_")}
+
+
 def need(is_there, reason):
     """Skips the test unless `is_there`. In CI the test fails instead."""
     if not is_there:
@@ -162,13 +167,12 @@ class Node:
         self.url = f"http://localhost:{self.base + node - 1}"
 
     def environment(self):
-        clean = {key: value for key, value in os.environ.items() if not key.startswith("ERLMCP_")}
         own = {
             "ERLMCP_PORT_BASE": str(self.base),
             "ERLMCP_DATA_DIR": str(self.directory / "data"),
             **SETTINGS,
         }
-        return clean | own | self.extra_environment
+        return clean_environment() | own | self.extra_environment
 
     def command(self, *words):
         config = ["--config", str(self.config)] if self.config else []
@@ -230,7 +234,6 @@ class Cluster:
         self.extra_environment = extra_environment or {}
 
     def environment(self):
-        clean = {key: value for key, value in os.environ.items() if not key.startswith("ERLMCP_")}
         own = {
             "ERLMCP_BIN": str(BINARY),
             "ERLMCP_NODES": str(self.nodes),
@@ -241,7 +244,7 @@ class Cluster:
             "ERLMCP_CONFIG": str(self.config or os.devnull),
             **SETTINGS,
         }
-        return clean | own | self.extra_environment
+        return clean_environment() | own | self.extra_environment
 
     def script(self, verb):
         done = subprocess.run(

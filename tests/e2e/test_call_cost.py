@@ -3,14 +3,13 @@
 import http.client
 import http.server
 import json
-import os
 import random
 import subprocess
 import sys
 import threading
 
 import pytest
-from node import BINARY, ROOT, RUN_TIMEOUT, TIMEOUT, tool_request
+from node import BINARY, ROOT, RUN_TIMEOUT, TIMEOUT, clean_environment, tool_request
 
 PARTS = ["a", "é", "😀", "{[", "]}", r"\"", r"\\", r"\n", r"\u0000", r"\ud83d\ude00", "x" * 90]
 IDS = ["0", "-7", "7.0", "123456789012345678901234567890", '""', r'"\u0041\"é"']
@@ -18,7 +17,7 @@ IDS = ["0", "-7", "7.0", "123456789012345678901234567890", '""', r'"\u0041\"é"'
 
 def test_an_idle_connection_of_each_kind_keeps_no_buffers():
     command = [sys.executable, ROOT / "scripts/call-cost.py", "idle", "--node", BINARY, "--json"]
-    environment = {key: value for key, value in os.environ.items() if not key.startswith("ERLMCP_")}
+    environment = clean_environment()
     # The allocator returns free memory at once, not within ten seconds.
     environment["_RJEM_MALLOC_CONF"] = "dirty_decay_ms:0,tcache:false"
     command += ["--connections", "500", "--settle", "4", "--at-once"]

@@ -10,7 +10,7 @@ import time
 import urllib.request
 
 import pytest
-from node import BINARY, ROOT, RUN_TIMEOUT, TIMEOUT, call_tool, free_port_base, need, program, request, wait_for
+from node import BINARY, ROOT, RUN_TIMEOUT, TIMEOUT, call_tool, clean_environment, free_port_base, need, program, request, wait_for
 from test_conformance import expect_all
 from websockets.sync.client import connect
 
@@ -53,7 +53,6 @@ class Containers:
         self.config.chmod(0o644)
 
     def environment(self):
-        clean = {key: value for key, value in os.environ.items() if not key.startswith("ERLMCP_")}
         own = {
             "ERLMCP_BIN": str(BINARY),
             "ERLMCP_PROJECT": PROJECT,
@@ -61,7 +60,7 @@ class Containers:
             "ERLMCP_DATA_DIR": str(self.directory / "it's #1 $data"),
             "ERLMCP_CONFIG": str(self.config),
         }
-        return clean | own | {name: str(port) for name, port in self.ports.items()}
+        return clean_environment() | own | {name: str(port) for name, port in self.ports.items()}
 
     def script(self, *words, **environment):
         return subprocess.run(

@@ -12,7 +12,7 @@ import time
 
 import pytest
 from crowd import TCP_OFFSET
-from node import BINARY, ROOT, RUN_TIMEOUT, TIMEOUT, free_port_base, wait_for
+from node import BINARY, ROOT, RUN_TIMEOUT, TIMEOUT, clean_environment, free_port_base, wait_for
 
 LOAD = BINARY.parent / "erlmcp-load"
 SCRIPT = ROOT / "scripts" / "hold-100k.sh"
@@ -121,8 +121,7 @@ def test_a_ramp_ends_at_the_first_refusal_or_counts_them(new_node):
 
 def script_environment():
     """The node refuses variables that it does not know, so it must know that of the build."""
-    clean = {key: value for key, value in os.environ.items() if not key.startswith("ERLMCP_")}
-    return clean | {"ERLMCP_BIN": str(BINARY), "ERLMCP_PORT_BASE": str(free_port_base(4)), "ERLMCP_PROFILE": "dist"}
+    return clean_environment() | {"ERLMCP_BIN": str(BINARY), "ERLMCP_PORT_BASE": str(free_port_base(4)), "ERLMCP_PROFILE": "dist"}
 
 
 def test_four_nodes_hold_two_thousand_clients_by_the_script_for_a_hundred_thousand():

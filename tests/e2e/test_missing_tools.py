@@ -5,7 +5,7 @@ import subprocess
 from pathlib import Path
 
 import pytest
-from node import ROOT, TIMEOUT
+from node import ROOT, TIMEOUT, clean_environment
 
 # Stands in for cargo, and notes a build in place of running it.
 CARGO = '#!/bin/sh\n[ "$1" = --version ] && echo "cargo {version} (0 2026-01-01)" && exit\necho "$@" >>{built}\nexit 1\n'
@@ -34,10 +34,9 @@ def run(command, directory, without=None, version="9.0.0", **more):
     found = {file.name: file for folder in reversed(folders) for file in folder.iterdir()}
     for name in found.keys() - {"cargo", without}:
         (programs / name).symlink_to(found[name])
-    clean = {key: value for key, value in os.environ.items() if not key.startswith("ERLMCP_")}
     own = {"PATH": str(programs), "ERLMCP_DATA_DIR": str(directory / "data"), "ERLMCP_LOG_DIR": str(directory / "logs")}
     script, *words = command.split()
-    done = subprocess.run([ROOT / script, *words], env=clean | own | more, cwd=directory, capture_output=True, text=True, timeout=TIMEOUT)
+    done = subprocess.run([ROOT / script, *words], env=clean_environment() | own | more, cwd=directory, capture_output=True, text=True, timeout=TIMEOUT)
     assert not built.exists(), built.read_text()
     return done.returncode, done.stderr.splitlines()
 

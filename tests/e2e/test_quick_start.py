@@ -1,6 +1,5 @@
 """docs/quick-start.md: its commands, as they stand there, print what the page shows."""
 
-import os
 import re
 import shutil
 import subprocess
@@ -9,7 +8,7 @@ import time
 
 import pytest
 
-from node import BINARY, ROOT, TIMEOUT
+from node import BINARY, ROOT, TIMEOUT, clean_environment
 
 PAGE = (ROOT / "docs" / "quick-start.md").read_text()
 # Commands, and the output below them if there is any.
@@ -47,7 +46,7 @@ def shell(root, tmp_path):
     subprocess.run([sys.executable, "-m", "venv", "--without-pip", tmp_path / "venv"], check=True)
     (packages,) = (tmp_path / "venv" / "lib").glob("python*/site-packages")
     (packages / "installed.pth").write_text(next(path for path in sys.path if path.endswith("site-packages")))
-    environment = {key: value for key, value in os.environ.items() if not key.startswith("ERLMCP_")}
+    environment = clean_environment()
     environment |= {"ERLMCP_BIN": str(BINARY), "ERLMCP_DRAIN_NOTICE_MS": "0"}
     words = ["unshare", "--net", "bash", "-c", "ip link set lo up; exec bash 2>&1"]
     pipes = {"stdin": subprocess.PIPE, "stdout": subprocess.PIPE, "text": True}

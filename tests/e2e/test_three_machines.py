@@ -9,7 +9,7 @@ import subprocess
 import pytest
 
 from netns import ip
-from node import BINARY, ROOT, SETTINGS, TIMEOUT, wait_for
+from node import BINARY, ROOT, SETTINGS, TIMEOUT, clean_environment, wait_for
 
 PAGE = (ROOT / "docs" / "cluster-setup.md").read_text().split("\n## As a service")[0]
 MACHINES = {1: "10.0.0.1", 2: "10.0.0.2", 3: "10.0.0.3", 4: "10.0.0.4"}
@@ -34,8 +34,7 @@ class Machines:
         for name in ("ssh", "scp"):
             (tools / name).write_text(REMOTE)
             (tools / name).chmod(0o755)
-        clean = {key: value for key, value in os.environ.items() if not key.startswith("ERLMCP_")}
-        self.environment = clean | SETTINGS | {"PATH": f"{tools}:{os.environ['PATH']}"}
+        self.environment = clean_environment() | SETTINGS | {"PATH": f"{tools}:{os.environ['PATH']}"}
 
     def lay(self):
         ip("netns", "add", f"{self.tag}hub")

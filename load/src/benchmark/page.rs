@@ -222,7 +222,7 @@ mod tests {
     #[test]
     fn runs_with_one_point_or_none_or_only_zeros_are_drawn() {
         let run = |benchmark: &str, report: Value| {
-            // Runs without clients have no figures.
+            // Runs without clients have no metrics.
             json!({ "benchmark": benchmark, "server": "cluster", "clients": 9, "report": report })
         };
         let runs = json!([
