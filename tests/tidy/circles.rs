@@ -1,43 +1,66 @@
-//! Circles: files of a folder that need each other, so that none can be read, moved or tested alone.
+//! Import circles: folders or files that need each other, so that none can be read, moved or tested alone.
 
 use std::collections::{BTreeMap, BTreeSet};
 
-/// The folder without circles. What a file imports from its neighbours is read from its `use` lines.
-pub(crate) const WITHOUT: &str = "raft/src/";
+use crate::imports::Module;
 
-/// Files by the name of their module, each with the statements of its `use` lines.
-pub(crate) type Files = BTreeMap<String, Vec<String>>;
+/// The modules of a crate, each with the paths that it imports.
+pub(crate) type Modules = BTreeMap<Module, Vec<Module>>;
 
-/// Names of neighbours that a `use` statement of a file names.
-fn named(statement: &str) -> Vec<&str> {
-    let rest = statement.strip_prefix("crate::").or(statement.strip_prefix("super::"));
-    let Some(rest) = rest else { return Vec::new() };
-    let parts = rest.strip_prefix('{').map_or(vec![rest], |inner| inner.split(',').collect());
-    let names = parts.into_iter().map(|part| part.trim().split([':', ' ', '}', ';']).next().unwrap_or(""));
-    names.filter(|name| !name.is_empty()).collect()
-}
+type Edges = BTreeSet<(String, String)>;
 
-/// Files that are in a circle, each with the neighbour it needs.
-pub(crate) fn faults(files: &Files) -> Vec<String> {
-    let needs = |file: &str| -> BTreeSet<&str> {
-        let statements = files.get(file).into_iter().flatten();
-        let named = statements.flat_map(|statement| named(statement));
-        named.filter(|name| *name != file && files.contains_key(*name)).collect()
-    };
-    let reached = |from: &str| {
-        let (mut seen, mut open) = (BTreeSet::new(), needs(from).into_iter().collect::<Vec<_>>());
-        while let Some(file) = open.pop() {
-            if seen.insert(file.to_owned()) {
-                open.extend(needs(file));
-            }
-        }
-        seen
-    };
-    let mut faults = Vec::new();
-    for file in files.keys() {
-        for other in needs(file).into_iter().filter(|other| reached(other).contains(file)) {
-            faults.push(format!("{WITHOUT}{file}.rs needs {other}.rs, which needs it: move what both need"));
+/// Circles between folders that have the same parent.
+pub(crate) fn between_folders(modules: &Modules) -> Vec<String> {
+    let is_folder = |path: &[String]| modules.keys().any(|m| m.len() > path.len() && m.starts_with(path));
+    let mut edges = Edges::new();
+    for (from, to) in pairs(modules) {
+        let depth = from.iter().zip(to).take_while(|(a, b)| a == b).count() + 1;
+        if let (Some(from), Some(to)) = (from.get(..depth), to.get(..depth))
+            && is_folder(from)
+            && is_folder(to)
+        {
+            edges.insert((from.join("/"), to.join("/")));
         }
     }
-    faults
+    in_circles(&edges)
+}
+
+/// Circles between the files below `folder`.
+pub(crate) fn between_files(modules: &Modules, folder: &[String]) -> Vec<String> {
+    let mut edges = Edges::new();
+    for (from, to) in pairs(modules) {
+        let to = (0..=to.len()).rev().map(|len| &to[..len]).find(|path| modules.contains_key(*path));
+        if let Some(to) = to.filter(|to| to != from && to.starts_with(folder) && from.starts_with(folder)) {
+            edges.insert((from.join("/"), to.join("/")));
+        }
+    }
+    in_circles(&edges)
+}
+
+fn pairs(modules: &Modules) -> impl Iterator<Item = (&Module, &Module)> {
+    modules.iter().flat_map(|(from, paths)| paths.iter().map(move |to| (from, to)))
+}
+
+fn in_circles(edges: &Edges) -> Vec<String> {
+    let reaches = |start: &String, goal: &String| {
+        let (mut seen, mut open) = (BTreeSet::new(), vec![start]);
+        while let Some(node) = open.pop() {
+            if seen.insert(node) {
+                open.extend(edges.iter().filter(|(from, _)| from == node).map(|(_, to)| to));
+            }
+        }
+        seen.contains(goal)
+    };
+    let closed = edges.iter().filter(|(from, to)| reaches(to, from));
+    closed.map(|(from, to)| format!("{from} imports {to}, which needs it: move what both need")).collect()
+}
+
+#[test]
+fn a_circle_of_folders_is_found_even_if_no_files_form_one() {
+    let module = crate::imports::module_of;
+    let imports = [("a/x", "b/x/T"), ("b/x", "c/T"), ("b/y", "a/y/T"), ("a/y", "c/T"), ("c", "d/T")];
+    let mut modules: Modules = imports.iter().map(|(from, to)| (module(from), vec![module(to)])).collect();
+    assert_eq!((between_folders(&modules).len(), between_files(&modules, &[]).len()), (2, 0));
+    modules.insert(module("c"), vec![module("a/x/T")]);
+    assert_eq!(between_files(&modules, &[]).len(), 3);
 }

@@ -17,12 +17,6 @@ pub(crate) fn mask(text: &str) -> String {
     String::from_utf8(out).expect("whole literals were blanked")
 }
 
-/// Plain string literals of the code, each with its position.
-pub(crate) fn literals(text: &str) -> impl Iterator<Item = (usize, &str)> {
-    let strings = spans(text).into_iter().filter(|(start, _)| text.as_bytes()[*start] == b'"');
-    strings.map(|(start, end)| (start, &text[start..end]))
-}
-
 /// Start and end of each comment, string and character literal.
 fn spans(text: &str) -> Vec<(usize, usize)> {
     let b = text.as_bytes();
@@ -125,80 +119,10 @@ pub(crate) fn words<'a>(text: &'a str, word: &'a str) -> impl Iterator<Item = us
         .filter(move |at| !is_word_before(b, *at) && b.get(at + word.len()).is_none_or(|c| !is_word(*c)))
 }
 
-/// Functions with a body: position, name, and lines from `fn` to the closing brace.
-pub(crate) fn functions(masked: &str) -> Vec<(usize, &str, usize)> {
-    let mut found = Vec::new();
-    for at in words(masked, "fn") {
-        let rest = &masked[at + 2..];
-        let name = rest.trim_start();
-        let name = &name[..name.find(|c: char| !c.is_alphanumeric() && c != '_').unwrap_or(0)];
-        if name.is_empty() {
-            continue; // a function pointer type
-        }
-        let Some(open) = body_start(rest) else { continue };
-        let body = &rest[open..];
-        let lines = masked[at..at + 2 + open + closing(body)].matches('\n').count() + 1;
-        found.push((at, name, lines));
-    }
-    found
-}
-
-/// Offset at which the body opens: the first brace outside brackets; none if a semicolon comes first.
-fn body_start(signature: &str) -> Option<usize> {
-    let mut depth = 0i32;
-    for (i, c) in signature.char_indices() {
-        match c {
-            '(' | '[' => depth += 1,
-            ')' | ']' => depth -= 1,
-            '{' if depth == 0 => return Some(i),
-            ';' if depth == 0 => return None,
-            _ => {}
-        }
-    }
-    None
-}
-
-fn closing(body: &str) -> usize {
-    let mut depth = 0i32;
-    for (i, c) in body.char_indices() {
-        match c {
-            '{' => depth += 1,
-            '}' => depth -= 1,
-            _ => {}
-        }
-        if depth == 0 {
-            return i;
-        }
-    }
-    body.len()
-}
-
-/// `use` statements: position, and the text between `use` and the semicolon without line breaks.
-pub(crate) fn use_statements(masked: &str) -> Vec<(usize, String)> {
-    words(masked, "use")
-        .filter_map(|at| {
-            let end = masked[at..].find(';')?;
-            let line_start = masked[..at].rfind('\n').map_or(0, |n| n + 1);
-            let before = masked[line_start..at].trim();
-            let is_statement =
-                before.is_empty() || before.starts_with("pub") || before.ends_with(['{', ';', '}']);
-            is_statement.then(|| (at, masked[at + 3..at + end].split_whitespace().collect()))
-        })
-        .collect()
-}
-
 #[test]
 fn comments_strings_and_characters_are_blanked_and_nothing_moves() {
     let text = "a // b\n/* c /* d */ e */ \"f\\\"g\" r#\"h\"i\"# 'j' '\\'' b'k' &'l m 'é' n";
     let masked = mask(text);
     assert_eq!(masked.len(), text.len());
     assert_eq!(masked.split_whitespace().collect::<Vec<_>>(), ["a", "b", "&'l", "m", "n"]);
-}
-
-#[test]
-fn functions_are_measured_from_their_first_line_to_their_brace() {
-    let text =
-        "fn a();\nfn b<T>(x: [u8; 2]) -> [u8; 3]\nwhere\n    T: Fn(u8),\n{\n    c {}\n}\ntype D = fn();\n";
-    let found: Vec<(&str, usize)> = functions(text).into_iter().map(|(_, n, l)| (n, l)).collect();
-    assert_eq!(found, [("b", 6)]);
 }
