@@ -1,4 +1,4 @@
-//! Logs and traces.
+//! Logs, metrics and traces.
 //!
 //! Logs always go to standard error, so that standard output is free for answers. The default is quiet: our
 //! own crates log at the requested level, others only warnings, and the two noisiest only errors. It takes
@@ -6,7 +6,8 @@
 
 mod collector;
 mod contact;
-mod metrics;
+pub mod metrics;
+mod otlp_metrics;
 mod signal;
 mod spans;
 

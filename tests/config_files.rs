@@ -50,7 +50,7 @@ fn the_page_of_the_configuration_is_the_table_of_keys() {
 
 #[test]
 fn the_page_of_the_metrics_is_the_table_of_figures() {
-    is_rendered("docs/metrics.md", &erlmcp_metrics::Figure::document());
+    is_rendered("docs/metrics.md", &erlmcp::telemetry::metrics::Figure::document());
 }
 
 #[test]

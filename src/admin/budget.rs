@@ -6,12 +6,12 @@ use axum::Json;
 use axum::extract::State;
 use axum::http::StatusCode;
 use erlmcp_ledger::{Budget, CLUSTER_BUDGET, Command, Ledger, Tenant, WHOLE};
-use erlmcp_metrics::Group;
 
 use super::quota_order;
 use super::requests::{self, AdminRefusal, AdminReply, Order};
 use super::routes::Admin;
 use crate::api::{BudgetEntry, BudgetNode, BudgetReport, Rate, SetBudget, UPSTREAM_BUDGET, WithNodes};
+use crate::telemetry::metrics::Group;
 
 /// `GET /cluster/budget`.
 pub(super) async fn show(State(admin): State<Arc<Admin>>) -> Json<WithNodes<BudgetReport>> {

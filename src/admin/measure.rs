@@ -4,17 +4,17 @@
 use std::fs;
 use std::sync::Arc;
 
-use erlmcp_metrics::{Figure, Register};
 use erlmcp_raft::ReplicaStatus;
 use rustix::process::{Resource, getrlimit};
 
 use super::status::StatusSource;
 use crate::clock;
 use crate::memory;
+use crate::telemetry::metrics::{Figure, Register};
 
 impl StatusSource {
     /// All figures of this node, with the measured ones as they are now. To add one, declare it in
-    /// `metrics/src/figure.rs` and set it here.
+    /// `src/telemetry/metrics/figure.rs` and set it here.
     pub(super) fn measured(&self, replica: &ReplicaStatus) -> &Arc<Register> {
         let figures = self.recorder.figures();
         let gate = self.gate.in_numbers();

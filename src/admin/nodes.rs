@@ -3,13 +3,13 @@
 use std::collections::BTreeMap;
 
 use axum::Json;
-use erlmcp_metrics::{Durations, Figure, Group, Kind, Report, Span, seconds};
 use erlmcp_raft::ReplicaStatus;
 use serde_json::{Value, json};
 
 use super::status::StatusSource;
 use crate::api::{Figures, InCluster, Latency, Member, NodeFigures, Sums, Upstream, WithNodes};
 use crate::clock;
+use crate::telemetry::metrics::{Durations, Figure, Group, Kind, Report, Span, seconds};
 
 /// Length of the time for which the percentiles of an upstream are shown.
 const UPSTREAM_SPAN: &str = "15m";

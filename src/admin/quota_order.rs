@@ -10,7 +10,6 @@ use axum::Json;
 use axum::extract::State;
 use axum::http::StatusCode;
 use erlmcp_ledger::{Command, Ledger, Limits};
-use erlmcp_metrics::Group;
 use erlmcp_raft::{AdminError, ReplicaHandle};
 
 use super::quota;
@@ -18,6 +17,7 @@ use super::requests::{self, AdminRefusal, AdminReply, Order};
 use super::routes::Admin;
 use super::status::StatusSource;
 use crate::api::{QuotaChange, QuotaReport, SetQuota, WithNodes};
+use crate::telemetry::metrics::Group;
 
 /// The longest wait for each command, and then for this node to apply it: three of them are within the time
 /// that the command line waits for an action.

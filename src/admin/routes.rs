@@ -9,7 +9,6 @@ use axum::http::{HeaderMap, StatusCode, Uri, header};
 use axum::middleware::{Next, from_fn_with_state};
 use axum::response::{IntoResponse, Response};
 use axum::routing::{MethodRouter, get, post};
-use erlmcp_metrics::{Format, Group};
 use serde::Serialize;
 
 use super::budget;
@@ -22,6 +21,7 @@ use super::token::AdminToken;
 use crate::admission::ClientRates;
 use crate::api::{Members, Reloaded, Status};
 use crate::host_check::HostCheck;
+use crate::telemetry::metrics::{Format, Group};
 
 /// Paths with their handlers.
 pub type AdminRoutes = Router;

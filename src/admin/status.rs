@@ -4,7 +4,6 @@
 
 use std::sync::{Arc, OnceLock};
 
-use erlmcp_metrics::{Figure, Group, History, Report, TOOL_ERROR};
 use erlmcp_quota::{Readiness as ShareReadiness, grace_ms};
 use erlmcp_raft::{PeerStatus, ReplicaHandle, ReplicaStatus, Role, View};
 use parking_lot::Mutex;
@@ -19,6 +18,7 @@ use crate::api::{
 use crate::clock;
 use crate::monitor::{ClusterFigures, Contact, FiguresMessage, Heard, Recorder};
 use crate::telemetry::Collector;
+use crate::telemetry::metrics::{Figure, Group, History, Report, TOOL_ERROR};
 use crate::upstream::Upstreams;
 
 /// Figures of the cluster and of each node in the status. Those of tools and upstreams would be too many.

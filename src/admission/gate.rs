@@ -9,7 +9,6 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::Duration;
 
-use erlmcp_metrics::{Figure, Register};
 use erlmcp_quota::{Action, Agent, Event, Identity, Lease, Permit, Readiness, Settings};
 use parking_lot::Mutex;
 use tokio::sync::Notify;
@@ -17,6 +16,7 @@ use tokio_util::sync::CancellationToken;
 
 use crate::clock;
 use crate::refusal::Refusal;
+use crate::telemetry::metrics::{Figure, Register};
 
 /// Admits connections; a clone is the same gate.
 #[derive(Clone)]

@@ -3,8 +3,9 @@
 use std::collections::BTreeMap;
 use std::fmt;
 
-use erlmcp_metrics::Durations;
 use serde::{Deserialize, Serialize};
+
+use crate::telemetry::metrics::Durations;
 
 /// Connections of clients, counted by the node that answers.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]

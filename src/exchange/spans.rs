@@ -85,7 +85,7 @@ pub(super) fn end_span(request: &Request, served: &Result<RawJson, RpcError>) {
     let Some(span) = &request.meta.span else { return };
     match served {
         Err(fault) => span.fail(fault.code.to_string()),
-        Ok(result) if is_tool_error(result) => span.fail(erlmcp_metrics::TOOL_ERROR.to_owned()),
+        Ok(result) if is_tool_error(result) => span.fail(crate::telemetry::metrics::TOOL_ERROR.to_owned()),
         Ok(_) => {}
     }
 }

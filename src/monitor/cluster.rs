@@ -4,9 +4,10 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
-use erlmcp_metrics::Report;
 use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
+
+use crate::telemetry::metrics::Report;
 
 /// Messages that a node may miss until it counts as gone.
 const MISSED_MAX: u64 = 3;

@@ -2,10 +2,9 @@
 
 use std::sync::{Arc, OnceLock};
 
-use erlmcp_metrics::{Figure, Histogram, OTHER, Register};
-
 use crate::mcp::{Method, code};
 use crate::refusal::Refusal;
+use crate::telemetry::metrics::{Figure, Histogram, OTHER, Register};
 
 /// Counts the work of this node; shared by all code that serves clients.
 pub struct Recorder {

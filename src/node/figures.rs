@@ -64,9 +64,8 @@ fn encode(mut message: FiguresMessage) -> Bytes {
 
 #[cfg(test)]
 mod tests {
-    use erlmcp_metrics::{Figure, History, Register};
-
     use super::*;
+    use crate::telemetry::metrics::{Figure, History, Register};
 
     #[test]
     fn a_message_has_at_most_64_kib_and_keeps_the_histograms_that_are_used_most() {

@@ -3,7 +3,6 @@
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
-use erlmcp_metrics::History;
 use erlmcp_quota::Settings;
 use erlmcp_raft::{ClusterSecret, Identity, Replica};
 use futures_util::FutureExt;
@@ -33,6 +32,7 @@ use crate::net::{Clients, Ending, Listener, ListenerOptions};
 use crate::quota::{KeptFile, ShareKeeper, ShareOptions};
 use crate::router::{Router, TaskKey};
 use crate::telemetry::Traces;
+use crate::telemetry::metrics::History;
 use crate::transport::{HttpProtocol, HttpService, LineProtocol};
 use crate::upstream::Upstreams;
 

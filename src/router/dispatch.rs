@@ -4,7 +4,6 @@ use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
 
-use erlmcp_metrics::{Figure, Register, TOOL_ERROR};
 use futures_util::StreamExt;
 use futures_util::future::join_all;
 use tokio::sync::broadcast;
@@ -22,6 +21,7 @@ use crate::mcp::{
     RawObject, Request, Responder, Routing, RpcError, Served, TaskName, add_cache_meta, code, is_tool_error,
     raw,
 };
+use crate::telemetry::metrics::{Figure, Register, TOOL_ERROR};
 
 /// Upstreams that are asked at the same time for a resource that none of them lists.
 const READS_AT_ONCE: usize = 32;

@@ -3,7 +3,6 @@
 use std::collections::HashMap;
 use std::sync::{Arc, OnceLock};
 
-use erlmcp_metrics::Histogram;
 use serde_json::{Value, json};
 
 use super::listing::Pages;
@@ -12,6 +11,7 @@ use crate::mcp::{
     Catalog, HeaderParam, Item, List, ListKind, RawJson, RawObject, RpcError, ServerCapabilities,
     TASKS_EXTENSION, header_params, raw,
 };
+use crate::telemetry::metrics::Histogram;
 
 /// Target of a name: the place of its provider, and the provider's own name.
 #[derive(Clone, Debug)]

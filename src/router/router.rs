@@ -6,7 +6,6 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use erlmcp_metrics::Register;
 use tokio::sync::{broadcast, watch};
 use tokio_util::sync::CancellationToken;
 
@@ -14,6 +13,7 @@ use super::by_task::TaskMemory;
 use super::dispatch::Routes;
 use super::task_key::TaskKey;
 use crate::mcp::{Catalog, Era, Event, ListKind, Provider};
+use crate::telemetry::metrics::Register;
 
 /// Events of all providers that may wait for the slowest reader. A reader that lags must assume that anything
 /// may have changed.

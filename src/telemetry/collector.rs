@@ -8,7 +8,6 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
-use erlmcp_metrics::Register;
 use hyper_rustls::HttpsConnectorBuilder;
 use hyper_util::client::legacy::Client;
 use hyper_util::rt::TokioExecutor;
@@ -23,9 +22,10 @@ use tokio::runtime::Handle;
 
 use super::Traces;
 use super::contact::CollectorContact;
-use super::metrics::{self, Times};
+use super::otlp_metrics::{self, Times};
 use super::signal::{Signal, SignalClient, variable};
 use super::spans::Sampling;
+use crate::telemetry::metrics::Register;
 
 /// Interval at which the node looks whether the collector is well, and the first pause after it was not.
 const LOOK_EVERY: (Duration, Duration) = (Duration::from_secs(60), Duration::from_secs(1));
@@ -106,7 +106,7 @@ impl Collector {
         let Some(client) = &self.metrics else { return };
         let nanos = |ms: u64| ms.saturating_mul(1_000_000);
         let times = Times { start: nanos(started_unix_ms), now: nanos(now_unix_ms) };
-        let sent = client.send(metrics::encode(register, &self.resource, times)).await;
+        let sent = client.send(otlp_metrics::encode(register, &self.resource, times)).await;
         let Err(error) = sent else { return self.is_said.store(false, Ordering::Relaxed) };
         // Those who look after the traces report a collector that is away.
         let is_news = error.is_unwanted || self.traces.is_none();

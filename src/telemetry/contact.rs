@@ -3,11 +3,11 @@
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 
-use erlmcp_metrics::{Figure, Register};
 use parking_lot::Mutex;
 use tokio::sync::Notify;
 
 use super::signal::NotSent;
+use crate::telemetry::metrics::{Figure, Register};
 
 /// Reasons in `erlmcp_telemetry_dropped_total`.
 const QUEUE_FULL: &str = "queue_full";

@@ -244,11 +244,11 @@ impl OpenSpan {
 
 #[cfg(test)]
 mod tests {
-    use erlmcp_metrics::{Figure, Register};
     use opentelemetry::trace::SpanId;
     use opentelemetry_sdk::trace::{InMemorySpanExporter, SpanData};
 
     use super::*;
+    use crate::telemetry::metrics::{Figure, Register};
 
     const SAMPLED: &str = "00-0af7651916cd43dd8448eb211c80319c-b7ad6b7169203331-01";
     const NOT_SAMPLED: &str = "00-0af7651916cd43dd8448eb211c80319c-b7ad6b7169203331-00";

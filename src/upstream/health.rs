@@ -2,11 +2,11 @@
 
 use std::sync::Arc;
 
-use erlmcp_metrics::{Figure, Histogram, Register, Series};
 use parking_lot::Mutex;
 
 use crate::api::{HealthState, UpstreamCounts};
 use crate::clock;
+use crate::telemetry::metrics::{Figure, Histogram, Register, Series};
 
 /// Longest error text kept, in bytes.
 const ERROR_BYTES_MAX: usize = 500;

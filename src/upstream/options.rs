@@ -5,13 +5,11 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use erlmcp_metrics::Register;
-
-use crate::admission::SharedBudget;
-use crate::config;
-
 use super::http::own_authorities;
 use super::secrets::{headers, resolve};
+use crate::admission::SharedBudget;
+use crate::config;
+use crate::telemetry::metrics::Register;
 
 /// Longest time for the handshake with a URL, for a list, and for a call to wait for a start.
 pub(super) const START_TIMEOUT: Duration = Duration::from_secs(30);

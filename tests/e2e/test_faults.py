@@ -31,7 +31,7 @@ from test_start_failures import fill, mounted
 SECONDS = 60 * float(os.environ.get("ERLMCP_FAULT_MINUTES", "0.25"))
 SEED = int(os.environ.get("ERLMCP_FAULT_SEED", "19"))
 LIMIT, CLIENTS, LEASE_MS = 1_000, 1_500, 3_000
-# See examples/.
+# See tests/servers/.
 UPSTREAM = "hello-tools"
 KINDS = ["kill", "stop", "hold", "cut off", "mute", "fill the disk of", "end the upstream of", "drain", "make leader of"]
 # What a run of five minutes must have reached.

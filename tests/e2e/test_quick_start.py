@@ -35,7 +35,7 @@ def is_shown(expected, printed):
 @pytest.fixture
 def shell(root, tmp_path):
     """A shell in a copy of the project, in a network of its own, as the page uses the default ports."""
-    for folder in ("scripts", "config", "examples"):
+    for folder in ("scripts", "config", "tests/servers"):
         shutil.copytree(ROOT / folder, tmp_path / folder)
     # Without the upstreams that a user has appended.
     config = tmp_path / "config" / "cluster.toml"

@@ -16,12 +16,12 @@ def blocks(language):
 
 
 def test_the_page_shows_the_example_files():
-    assert blocks("python") == [(ROOT / "examples" / "hello_tools.py").read_text()]
-    assert blocks("rust") == [(ROOT / "examples" / "hello-tools.rs").read_text()]
+    assert blocks("python") == [(ROOT / "tests/servers" / "hello_tools.py").read_text()]
+    assert blocks("rust") == [(ROOT / "tests/servers" / "hello-tools.rs").read_text()]
 
 
 def test_the_examples_answer_through_a_node_with_the_configuration_of_the_page(new_node, tmp_path):
-    (tmp_path / "examples").symlink_to(ROOT / "examples")
+    (tmp_path / "tests").symlink_to(ROOT / "tests")
     (tmp_path / "target").mkdir()
     (tmp_path / "target" / "debug").symlink_to(program("hello-tools").parent)
     config = tmp_path / "cluster.toml"

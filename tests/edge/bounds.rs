@@ -1,7 +1,7 @@
 //! Bounds on what a message names or describes: at the bound it is taken, one byte beyond it is refused with
 //! the member, its size and the bound.
 
-use erlmcp_metrics::Figure;
+use erlmcp::telemetry::metrics::Figure;
 use serde_json::{Value, json};
 
 use crate::fake::request;

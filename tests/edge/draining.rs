@@ -1,7 +1,7 @@
 //! A node that an operator drains: new clients are refused, those it has are served wherever they come from.
 
 use erlmcp::net::Ending;
-use erlmcp_metrics::Figure;
+use erlmcp::telemetry::metrics::Figure;
 use serde_json::json;
 
 use crate::fake::{call, request, until};

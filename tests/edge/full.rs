@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use erlmcp_metrics::Figure;
+use erlmcp::telemetry::metrics::Figure;
 use tokio::time::Instant;
 
 use crate::clock;

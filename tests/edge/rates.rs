@@ -1,6 +1,6 @@
 //! Clients that send too fast: each refused message has an answer, and the client goes on.
 
-use erlmcp_metrics::Figure;
+use erlmcp::telemetry::metrics::Figure;
 use serde_json::json;
 
 use crate::fake::in_time;

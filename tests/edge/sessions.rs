@@ -2,7 +2,7 @@
 
 use std::net::IpAddr;
 
-use erlmcp_metrics::Figure;
+use erlmcp::telemetry::metrics::Figure;
 use serde_json::json;
 
 use crate::fake::{call, request, until};

@@ -2,7 +2,7 @@
 
 use erlmcp::config::ServiceConfig;
 use erlmcp::net::Ending;
-use erlmcp_metrics::Figure;
+use erlmcp::telemetry::metrics::Figure;
 use serde_json::json;
 
 use crate::fake::{call, in_time, until};

@@ -1,6 +1,6 @@
 //! WebSocket clients that break the rules, written byte for byte: each gets the code that says why.
 
-use erlmcp_metrics::Figure;
+use erlmcp::telemetry::metrics::Figure;
 use serde_json::json;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::{TcpSocket, TcpStream};

@@ -5,18 +5,8 @@ use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use bytes::Bytes;
-use erlmcp_metrics::OTHER;
 use futures_util::{FutureExt, StreamExt};
 use http::StatusCode;
-
-use crate::mcp::{
-    Caller, Era, Id, Message, Method, Notification, RawJson, RawObject, Request, Responder, Response,
-    encode_call, raw,
-};
-use crate::timer::Deadline;
-use crate::upstream::failure::Failure;
-use crate::upstream::permits::RequestPermit;
-use crate::upstream::transport::{Incoming, IncomingStream};
 
 use super::forwarder::{APPLYING, Forwarder, Inbound};
 use super::inbox::{Inbox, inbox};
@@ -24,6 +14,15 @@ use super::numbers::{batch, number, retokened, with_trace};
 use super::pending_request::{PendingRequest, Stage};
 use super::request_table::{Outcome, RequestOwner};
 use super::{McpClient, error_of, handshake};
+use crate::mcp::{
+    Caller, Era, Id, Message, Method, Notification, RawJson, RawObject, Request, Responder, Response,
+    encode_call, raw,
+};
+use crate::telemetry::metrics::OTHER;
+use crate::timer::Deadline;
+use crate::upstream::failure::Failure;
+use crate::upstream::permits::RequestPermit;
+use crate::upstream::transport::{Incoming, IncomingStream};
 
 /// Longest wait for progress after the answer, if the upstream reports it on another stream.
 const LAST_PROGRESS: Duration = Duration::from_millis(10);

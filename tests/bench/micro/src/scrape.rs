@@ -3,7 +3,7 @@
 use std::hint::black_box;
 use std::time::{Duration, Instant};
 
-use erlmcp_metrics::{Figure, Format, Register};
+use erlmcp::telemetry::metrics::{Figure, Format, Register};
 
 use crate::measurement::Measurement;
 

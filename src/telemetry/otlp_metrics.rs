@@ -1,7 +1,6 @@
 //! The figures of the node as OTLP. They are read from the register when they are sent, so they equal those
 //! at `/metrics`.
 
-use erlmcp_metrics::{BOUNDS_US, Durations, Figure, Kind, Register, seconds};
 use opentelemetry_proto::tonic::collector::metrics::v1::ExportMetricsServiceRequest;
 use opentelemetry_proto::tonic::common::v1::{AnyValue, KeyValue, any_value};
 use opentelemetry_proto::tonic::metrics::v1::metric::Data;
@@ -11,6 +10,8 @@ use opentelemetry_proto::tonic::metrics::v1::{
 };
 use opentelemetry_proto::tonic::resource::v1::Resource;
 use prost::Message;
+
+use crate::telemetry::metrics::{BOUNDS_US, Durations, Figure, Kind, Register, seconds};
 
 /// Counts since the start of the node.
 const CUMULATIVE: i32 = AggregationTemporality::Cumulative as i32;

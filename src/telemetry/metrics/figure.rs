@@ -234,7 +234,7 @@ OpenTelemetry conventions for MCP. A metric with a label has one series for each
 there are more than 200 of them, the others are counted together as `_OTHER`; so are unknown methods and \
 error codes.
 
-<!-- Written by `ERLMCP_REWRITE=1 cargo test --test config_files` from metrics/src/figure.rs. -->
+<!-- Written by `ERLMCP_REWRITE=1 cargo test --test config_files` from src/telemetry/metrics/figure.rs. -->
 ";
 
 impl Figure {

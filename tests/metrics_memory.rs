@@ -4,7 +4,7 @@
 
 use std::sync::Arc;
 
-use erlmcp_metrics::{Figure, Format, History, Register};
+use erlmcp::telemetry::metrics::{Figure, Format, History, Register};
 
 fn memory_kb() -> u64 {
     let status = std::fs::read_to_string("/proc/self/status").unwrap();

@@ -9,7 +9,7 @@ use prometheus_client::metrics::MetricType;
 use prometheus_client::metrics::exemplar::Exemplar;
 use prometheus_client::registry::Registry;
 
-use crate::{BOUNDS_US, Durations, Figure, Kind, Register, seconds};
+use super::{BOUNDS_US, Durations, Figure, Kind, Register, seconds};
 
 /// A text format.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

@@ -10,7 +10,7 @@ use std::sync::atomic::{AtomicI64, AtomicUsize, Ordering};
 
 use parking_lot::Mutex;
 
-use crate::{Durations, Figure, Histogram, Kind};
+use super::{Durations, Figure, Histogram, Kind};
 
 /// Threads beyond this share shards: correct, only slower.
 const SHARDS: usize = 16;

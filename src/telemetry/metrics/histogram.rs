@@ -12,7 +12,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 
 use serde::{Deserialize, Serialize};
 
-use crate::own_shard;
+use super::own_shard;
 
 /// Durations up to this many microseconds have a bucket each.
 const SINGLE: usize = 100;

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use serde::{Deserialize, Serialize};
 
-use crate::{Durations, Figure, Kind, Register};
+use super::{Durations, Figure, Kind, Register};
 
 /// Name of the span that began with the node.
 pub const SINCE_START: &str = "start";

@@ -5,7 +5,7 @@
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
 
-use crate::{Durations, Figure, Register, Report, SINCE_START, Span};
+use super::{Durations, Figure, Register, Report, SINCE_START, Span};
 
 /// The reported times, in seconds.
 const SPANS: [(&str, u64); 3] = [("10s", 10), ("1m", 60), ("15m", 900)];
