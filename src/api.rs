@@ -21,7 +21,8 @@ mod upstreams;
 mod words;
 
 pub use budget::{BudgetEntry, BudgetNode, BudgetReport, Rate, SetBudget, UPSTREAM_BUDGET};
-pub use erlmcp_raft::{StoreStatus as Store, TurnedAway as PeerPort};
+pub use erlmcp_peer::TurnedAway as PeerPort;
+pub use erlmcp_raft::StoreStatus as Store;
 pub use figures::{Connections, Latency, Quota, Serving, Throughput};
 pub use limits::{BlockedAddress, LimitsReport, RefusedAddress, Unblock};
 pub use members::{Member, Members};

@@ -15,7 +15,7 @@ pub mod queue;
 pub mod refusal;
 pub mod telemetry;
 pub mod timer;
-pub use erlmcp_raft::{causes, random};
+pub use erlmcp_peer::{causes, random};
 
 pub mod api;
 pub mod host_check;

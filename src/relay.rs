@@ -3,7 +3,8 @@
 use std::net::IpAddr;
 use std::time::Duration;
 
-use erlmcp_raft::{PeerChannel, PeerError, ReplicaHandle, to_body};
+use erlmcp_peer::{PeerChannel, PeerError, to_body};
+use erlmcp_raft::ReplicaHandle;
 use serde::{Deserialize, Serialize};
 
 use crate::mcp::{CallResult, RawJson, Request, RequestStates, RpcError};

@@ -18,7 +18,8 @@ pub use spans::{OpenSpan, TraceHeaders, Traces};
 use tracing_subscriber::EnvFilter;
 
 /// Our crates, as they appear in log targets.
-const OURS: &[&str] = &["erlmcp", "erlmcp_node", "erlmcp_raft", "erlmcp_storage", "erlmcp_ledger"];
+const OURS: &[&str] =
+    &["erlmcp", "erlmcp_node", "erlmcp_peer", "erlmcp_raft", "erlmcp_storage", "erlmcp_ledger"];
 
 /// Levels that can be given as a single word.
 const LEVELS: &[&str] = &["off", "error", "warn", "info", "debug", "trace"];

@@ -2,25 +2,18 @@
 //!
 //! Each error names the action and the thing concerned. Errors are logged by the code that handles them.
 
-use crate::peer_error::PeerError;
-use crate::types::COMMAND_BYTES_MAX;
 use std::path::PathBuf;
 use std::time::Duration;
 
 use erlmcp_ledger::{LedgerError, NodeId, Reason};
+use erlmcp_peer::PeerError;
 use erlmcp_storage::StorageError;
+
+use crate::types::COMMAND_BYTES_MAX;
 
 /// Why a replica cannot start, run or stop.
 #[derive(Debug, thiserror::Error)]
 pub enum RaftError {
-    /// The cluster secret file.
-    #[error("cluster secret {}: {problem}", path.display())]
-    Secret {
-        /// The file.
-        path: PathBuf,
-        /// Reason.
-        problem: String,
-    },
     /// The identity file.
     #[error("identity {}: {problem}", path.display())]
     Identity {

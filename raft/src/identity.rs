@@ -9,13 +9,12 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use erlmcp_ledger::{Incarnation, NodeId};
+use erlmcp_peer::{ClusterSecret, random};
 use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
 
 use crate::error::RaftError;
 use crate::files::replace_file;
-use crate::random;
-use crate::secret::ClusterSecret;
 
 /// The newest form of the file.
 const FORMAT: u32 = 1;

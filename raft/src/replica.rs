@@ -11,6 +11,7 @@ use std::sync::atomic::{AtomicBool, AtomicU64};
 use std::time::Duration;
 
 use erlmcp_ledger::{Budget, Limits, MemberClaim, NodeId};
+use erlmcp_peer::{ClusterSecret, NodeTag, PeerAuth, PeerClient, PeerClock, PeerRoutes, PeerServer};
 use erlmcp_storage::{Options, StorageError, Store, StoreHealth};
 use openraft::async_runtime::WatchReceiver as _;
 use openraft::base::BoxFuture;
@@ -19,27 +20,22 @@ use tokio::sync::{SetOnce, mpsc, watch};
 use tokio::task::JoinSet;
 use tokio_util::sync::CancellationToken;
 
-use crate::address_book::AddressBook;
-use crate::clock::PeerClock;
-use crate::core::{Core, Fatal, ReplicaHandle};
 use crate::error::{AdminError, RaftError};
 use crate::identity::{Identity, IdentityKeeper};
-use crate::log_store::LogStore;
-use crate::majority::Majority;
-use crate::network::{Acknowledged, Network};
-use crate::node_tag::NodeTag;
-use crate::peer_auth::PeerAuth;
-use crate::peer_client::PeerClient;
-use crate::peer_server::{PeerRoutes, PeerServer};
-use crate::renewals::Waiting;
-use crate::room::Room;
-use crate::secret::ClusterSecret;
-use crate::state_machine::Raft;
-use crate::state_machine::StateMachine;
+use crate::membership::{elect, join, reconciler, transfer_leader};
+use crate::network::address_book::AddressBook;
+use crate::network::quorum::Majority;
+use crate::network::raft_client::{Acknowledged, Network};
+use crate::replica_inner::{Fatal, ReplicaHandle, ReplicaInner};
+use crate::store::disk_full::Room;
+use crate::store::log_store::LogStore;
+use crate::store::state_machine::{Raft, StateMachine};
 use crate::timing::Timing;
 use crate::types::MemberNode;
 use crate::view::View;
-use crate::{elect, hand_over, join, raft_routes, reconciler, renewals, shares};
+use crate::write::renewals;
+use crate::write::renewals::Waiting;
+use crate::{lease_expiry, routes};
 
 /// Time for the core to stop.
 const CORE_TIME: Duration = Duration::from_secs(10);
@@ -87,7 +83,7 @@ pub struct ReplicaOptions {
 
 /// One node's part in the group.
 pub struct Replica {
-    core: Arc<Core>,
+    core: Arc<ReplicaInner>,
     server: PeerServer,
     tasks: JoinSet<()>,
     store_closing: CancellationToken,
@@ -95,7 +91,7 @@ pub struct Replica {
 
 impl Replica {
     /// Starts the replica. Returns when it runs; founding and joining go on by themselves, see
-    /// [`Core::status`].
+    /// [`ReplicaInner::status`].
     ///
     /// # Errors
     /// [`RaftError`] when it would be unsafe or impossible to run.
@@ -159,7 +155,7 @@ impl Replica {
         let began_empty = log.is_empty();
         let raft = Raft::new(me.id, config, network, log, machine).await.map_err(stopped)?;
         let (renewals, queue) = renewals::queue();
-        let core = Arc::new(Core {
+        let core = Arc::new(ReplicaInner {
             me,
             started_as: options.identity,
             began_empty,
@@ -188,7 +184,7 @@ impl Replica {
             notes: Mutex::default(),
         });
         follow_store(&core);
-        let routes = raft_routes::add(options.routes, &core);
+        let routes = routes::add(options.routes, &core);
         let server = PeerServer::start(options.peer_listener, auth, routes).map_err(RaftError::Listener)?;
         if core.started_as.founder && began_empty && !join::is_founded_elsewhere(&core).await {
             form(&core).await?;
@@ -265,7 +261,7 @@ fn claim(options: &ReplicaOptions, me: NodeTag) -> MemberClaim {
 }
 
 /// A failed store ends the replica; on a full disk it logs a warning and waits.
-fn follow_store(core: &Arc<Core>) {
+fn follow_store(core: &Arc<ReplicaInner>) {
     let failing = Arc::downgrade(core);
     core.store.on_failure(Box::new(move |health| match health {
         StoreHealth::Failed { reason } => {
@@ -282,7 +278,7 @@ fn follow_store(core: &Arc<Core>) {
     }));
 }
 
-fn start_tasks(core: &Arc<Core>, queue: mpsc::Receiver<Waiting>) -> JoinSet<()> {
+fn start_tasks(core: &Arc<ReplicaInner>, queue: mpsc::Receiver<Waiting>) -> JoinSet<()> {
     let writer = Arc::clone(core);
     let mut tasks = JoinSet::new();
     tasks.spawn(elect::run(Arc::clone(core)));
@@ -290,8 +286,8 @@ fn start_tasks(core: &Arc<Core>, queue: mpsc::Receiver<Waiting>) -> JoinSet<()> 
     tasks.spawn(join::run(Arc::clone(core)));
     tasks.spawn(join::look_for_the_first_group(Arc::clone(core)));
     tasks.spawn(async move { renewals::run(queue, |command, time| writer.write_here(command, time)).await });
-    tasks.spawn(shares::run(Arc::clone(core)));
-    tasks.spawn(hand_over::run(Arc::clone(core)));
+    tasks.spawn(lease_expiry::run(Arc::clone(core)));
+    tasks.spawn(transfer_leader::run(Arc::clone(core)));
     tasks.spawn(watch_changes(Arc::clone(core)));
     tasks
 }
@@ -331,7 +327,7 @@ fn has_hole(store: &Store, log: &LogStore, machine: &StateMachine) -> Result<boo
 }
 
 /// Forms the group of one; the ledger is founded by the reconciler once this node leads.
-async fn form(core: &Core) -> Result<(), RaftError> {
+async fn form(core: &ReplicaInner) -> Result<(), RaftError> {
     let me = MemberNode { peer_address: core.claim.peer_address.clone(), incarnation: core.me.incarnation };
     let members = std::collections::BTreeMap::from([(core.id(), me)]);
     // It goes on by itself when a full disk has space again. Until then the node says what is wrong.
@@ -344,7 +340,7 @@ fn stopped(error: impl std::fmt::Display) -> RaftError {
 }
 
 /// Announces changes, and notices when the core ends by itself.
-async fn watch_changes(core: Arc<Core>) {
+async fn watch_changes(core: Arc<ReplicaInner>) {
     let (mut metrics, mut view) = (core.raft.metrics(), core.views());
     loop {
         let now = core.metrics();
@@ -366,7 +362,7 @@ async fn watch_changes(core: Arc<Core>) {
 
 /// The state machine has ended, but the core may continue and even lead: it notices an error a little later
 /// and a panic never.
-async fn why_nothing_is_applied(core: &Core) -> Fatal {
+async fn why_nothing_is_applied(core: &ReplicaInner) -> Fatal {
     core.wait(REASON_TIME, |metrics| metrics.running_state.is_err()).await;
     match core.metrics().running_state {
         Err(error) => Fatal::Core(error.to_string()),

@@ -4,11 +4,10 @@ use std::net::TcpListener;
 use std::path::Path;
 
 use erlmcp_ledger::{Budget, Limits};
+use erlmcp_peer::{ClusterSecret, PeerRoutes};
 
 use crate::identity::Identity;
-use crate::peer_server::PeerRoutes;
 use crate::replica::ReplicaOptions;
-use crate::secret::ClusterSecret;
 use crate::timing_for_tests::timing;
 
 /// A replica of the node `identity` with its data in `dir`, without other nodes.

@@ -5,15 +5,14 @@
 use std::sync::atomic::Ordering;
 
 use erlmcp_ledger::{Incarnation, NodeId};
+use erlmcp_peer::{TurnedAway, millis};
 use erlmcp_storage::StoreHealth;
 use openraft::ServerState;
 use serde::{Deserialize, Serialize};
 
-use crate::clock::millis;
-use crate::core::{Core, Fatal};
-use crate::membership::voters_for;
-use crate::peer_auth::TurnedAway;
-use crate::reconciler::{lag, silent_for};
+use crate::membership::reconciler::{lag, silent_for};
+use crate::membership::voters::voters_for;
+use crate::replica_inner::{Fatal, ReplicaInner};
 use crate::types::Metrics;
 use crate::view::View;
 
@@ -154,7 +153,7 @@ const SLOW_US: u64 = 1_000_000;
 /// Time after which the disk counts as not answering, in microseconds.
 const HANGING_US: u64 = 5_000_000;
 
-impl Core {
+impl ReplicaInner {
     /// Milliseconds since this node last had contact with a leader that has a majority; `None`: never since
     /// the start.
     pub fn leaderless_ms(&self) -> Option<u64> {
@@ -182,7 +181,7 @@ impl Core {
         let majority_contact_ms = self.majority.silent_ms();
         // Copied first: a lock taken below would be held while the disk is read.
         let join_problem = self.join_problem.lock().clone();
-        let turned_away = *self.client.auth.turned_away.lock();
+        let turned_away = self.client.turned_away();
         ReplicaStatus {
             node: self.id(),
             incarnation: self.me.incarnation,

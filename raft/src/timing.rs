@@ -2,9 +2,9 @@
 
 use std::time::Duration;
 
+use erlmcp_peer::millis;
 use openraft::{Config, SnapshotPolicy};
 
-use crate::clock::millis;
 use crate::error::RaftError;
 
 /// The longest wait for an entry to be committed, unless the caller sets a shorter one. To write it again

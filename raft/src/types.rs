@@ -4,8 +4,8 @@
 //! meant for a node that lost its data never reaches its successor under the same id; and the address it
 //! joined with, as a hint for the time before the ledger can be read. Later addresses are in the ledger.
 
-use crate::node_tag::NodeTag;
 use erlmcp_ledger::{Command, Incarnation, MEMBERS_MAX, NodeId, Receipt};
+use erlmcp_peer::NodeTag;
 use serde::{Deserialize, Serialize};
 
 openraft::declare_raft_types!(

@@ -7,15 +7,15 @@ use std::fs::{self, DirBuilder};
 use std::os::unix::fs::DirBuilderExt as _;
 use std::path::Path;
 
-use erlmcp_raft::{ClusterSecret, Identity, Init, create_private_file};
+use erlmcp_peer::{ClusterSecret, create_private_file};
+use erlmcp_raft::{Identity, Init};
 use serde_json::json;
-
-use crate::config::Config;
-use crate::random;
 
 use super::args::InitArgs;
 use super::error::CliError;
 use super::settings;
+use crate::config::Config;
+use crate::random;
 
 /// The file in a node's directory with its identity.
 pub(super) const IDENTITY_FILE: &str = "identity.json";
@@ -64,11 +64,11 @@ pub(super) fn make(config: &Config, join: Option<&str>) -> Result<Done, CliError
     if !has_secret && Identity::exists(&config.node_dir) {
         return Err(lost_secret(config));
     }
-    let fail = |error: erlmcp_raft::RaftError| CliError::Identity(error.to_string());
+    let fail = |error: &dyn std::error::Error| CliError::Identity(error.to_string());
     private_dir(&config.node_dir)?;
-    let secret = ClusterSecret::open(secret_file, founder).map_err(fail)?;
+    let secret = ClusterSecret::open(secret_file, founder).map_err(|error| fail(&error))?;
     let (identity, outcome) =
-        Identity::init(&config.node_dir, config.node_id, founder, &secret).map_err(fail)?;
+        Identity::init(&config.node_dir, config.node_id, founder, &secret).map_err(|error| fail(&error))?;
     let made_token = make_token(&config.admin_token_file)?;
     if let Some(address) = join {
         let path = config.node_dir.join(JOIN_FILE);

@@ -8,7 +8,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use erlmcp_raft::{PeerChannel, PeerRoutes, ReplicaHandle, to_body};
+use erlmcp_peer::{PeerChannel, PeerRoutes, to_body};
+use erlmcp_raft::ReplicaHandle;
 use parking_lot::Mutex;
 
 use crate::clock;

@@ -2,6 +2,7 @@
 
 use std::net::SocketAddr;
 
+use erlmcp_peer::SecretError;
 use erlmcp_raft::{Fatal, RaftError};
 
 use crate::admin::TokenError;
@@ -29,9 +30,12 @@ pub enum NodeError {
         /// The system's answer.
         source: std::io::Error,
     },
-    /// The identity, the secret, the store or consensus.
+    /// The identity, the store or consensus.
     #[error(transparent)]
     Raft(#[from] RaftError),
+    /// The cluster secret.
+    #[error(transparent)]
+    Secret(#[from] SecretError),
     /// The operator's token.
     #[error(transparent)]
     Token(#[from] TokenError),

@@ -3,7 +3,8 @@
 use std::sync::Arc;
 
 use bytes::Bytes;
-use erlmcp_raft::{PeerChannel, PeerRoutes, View, to_body};
+use erlmcp_peer::{PeerChannel, PeerRoutes, to_body};
+use erlmcp_raft::View;
 use futures_util::future::join_all;
 
 use crate::admin::StatusSource;

@@ -4,7 +4,8 @@ use std::net::{SocketAddr, TcpListener};
 use std::time::Duration;
 
 use erlmcp_ledger::{Budget, GUARANTEED_PERCENT_MAX, Instance, Limits};
-use erlmcp_raft::{ClusterSecret, Identity, PeerRoutes, ReplicaOptions, Timing};
+use erlmcp_peer::{ClusterSecret, PeerRoutes};
+use erlmcp_raft::{Identity, ReplicaOptions, Timing};
 
 use crate::cli::{Launch, OpenFiles};
 use crate::config::{Config, FilesPlan, Lease, ServiceConfig};

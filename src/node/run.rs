@@ -3,8 +3,9 @@
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
+use erlmcp_peer::ClusterSecret;
 use erlmcp_quota::Settings;
-use erlmcp_raft::{ClusterSecret, Identity, Replica};
+use erlmcp_raft::{Identity, Replica};
 use futures_util::FutureExt;
 use parking_lot::Mutex;
 use tokio::runtime::{Builder, Handle, Runtime};

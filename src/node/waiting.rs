@@ -3,7 +3,8 @@
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
-use erlmcp_raft::{ClusterSecret, PeerRoutes, ReplicaHandle, to_body};
+use erlmcp_peer::{ClusterSecret, PeerRoutes, to_body};
+use erlmcp_raft::ReplicaHandle;
 use tokio::runtime::Handle;
 use tokio_util::task::AbortOnDropHandle;
 

@@ -19,13 +19,13 @@ use mask::{mask, words};
 /// A dependency and the only places that may name it. `in_tests_too`: whether test code is bound as well.
 const CONFINED: &[(&str, &[&str], bool)] = &[
     ("sled", &["storage/"], true),
-    ("openraft", &["raft/"], true),
+    ("openraft", &["raft/src/", "raft/tests/"], true),
     ("governor", &["src/admission/rate.rs", "src/telemetry/spans.rs"], true),
     ("opentelemetry", &["src/telemetry/"], true),
     ("opentelemetry_sdk", &["src/telemetry/"], true),
     ("opentelemetry_otlp", &["src/telemetry/"], true),
     ("opentelemetry_proto", &["src/telemetry/"], true),
-    ("axum", &["src/transport", "src/admin", "raft/src/peer_server.rs"], false),
+    ("axum", &["src/transport", "src/admin", "raft/peer/src/server.rs"], false),
 ];
 
 const HTTP: &[&str] = &["axum", "http", "hyper"];
@@ -34,14 +34,15 @@ const HTTP: &[&str] = &["axum", "http", "hyper"];
 const KEPT_OUT: &[(&str, &[&str])] = &[("src/exchange", HTTP), ("src/net", HTTP)];
 
 /// Crates, and the folder in each whose files must not form an import circle.
-const ACYCLIC_FILES: &[(&str, &str)] = &[("raft/src/", "lib")];
+const ACYCLIC_FILES: &[(&str, &str)] = &[("raft/src/", "lib"), ("raft/peer/src/", "lib")];
 
 /// Crates of ours and whom each may import.
 const CRATES: &[(&str, &[&str])] = &[
     ("raft/ledger/", &[]),
     ("raft/quota/", &["erlmcp_ledger"]),
+    ("raft/peer/", &["erlmcp_ledger"]),
     ("storage/", &[]),
-    ("raft/", &["erlmcp_storage", "erlmcp_ledger", "erlmcp_quota"]),
+    ("raft/", &["erlmcp_storage", "erlmcp_ledger", "erlmcp_peer", "erlmcp_quota"]),
 ];
 
 /// One source file split into what ships and what only tests.
@@ -115,7 +116,9 @@ fn confined_crates(s: &Source<'_>, violations: &mut Vec<String>) {
         }
     }
     if let Some((_, may)) = CRATES.iter().find(|(folder, _)| s.path.starts_with(folder)) {
-        for name in ["erlmcp_raft", "erlmcp_storage", "erlmcp_ledger", "erlmcp_quota", "erlmcp"] {
+        for name in
+            ["erlmcp_raft", "erlmcp_peer", "erlmcp_storage", "erlmcp_ledger", "erlmcp_quota", "erlmcp"]
+        {
             let own = s.is_test || s.path.contains("/bin/");
             if !may.contains(&name) && !own && words(&s.shipped, name).next().is_some() {
                 violations.push(format!("{}: this crate must not import {name}", s.path));

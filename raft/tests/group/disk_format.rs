@@ -11,7 +11,8 @@ use std::path::{Path, PathBuf};
 use crate::common::packed;
 use crate::common::{Cluster, SOON};
 use erlmcp_ledger::{Budget, Command, Incarnation, Ledger, Limits, MemberClaim, Receipt, Tenant};
-use erlmcp_raft::{ClusterSecret, Identity, ReplicaStatus, Role};
+use erlmcp_peer::ClusterSecret;
+use erlmcp_raft::{Identity, ReplicaStatus, Role};
 use erlmcp_storage::{MetaKey, Options, Store};
 use serde_json::{Value, json};
 

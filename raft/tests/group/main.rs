@@ -12,5 +12,4 @@ mod common;
 mod disk_format;
 mod faults;
 mod membership;
-mod peer_port;
 mod shares;

@@ -7,9 +7,8 @@ use std::time::Duration;
 
 use crate::common::{Cluster, SOON};
 use erlmcp_ledger::{Amount, Command, Instance, Opening, Reason, Receipt, Renewal};
-use erlmcp_raft::{
-    AdminError, ClusterSecret, Fatal, Identity, Init, RaftError, Replica, ReplicaStatus, Role,
-};
+use erlmcp_peer::ClusterSecret;
+use erlmcp_raft::{AdminError, Fatal, Identity, Init, RaftError, Replica, ReplicaStatus, Role};
 use erlmcp_storage::{Options, Store};
 
 async fn formed(nodes: u64) -> Cluster {

@@ -6,9 +6,8 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use erlmcp_ledger::{Budget, Limits, NodeId};
-use erlmcp_raft::{
-    ClusterSecret, Identity, PeerRoutes, RaftError, Replica, ReplicaOptions, ReplicaStatus, Timing,
-};
+use erlmcp_peer::{ClusterSecret, PeerRoutes};
+use erlmcp_raft::{Identity, RaftError, Replica, ReplicaOptions, ReplicaStatus, Timing};
 use erlmcp_storage::{Faults, Options};
 
 /// The bound of waits that are usually over within a second; generous, for a machine that does much else.
