@@ -112,7 +112,7 @@ const HANDED_ON: &[(&str, &str)] = &[
 fn readers(folder: &Path, found: &mut Vec<String>) {
     for entry in std::fs::read_dir(folder).unwrap() {
         let path = entry.unwrap().path();
-        let is_ours = path.ends_with("src/config") || path.ends_with("src/config.rs");
+        let is_ours = path.ends_with("src/config") || path.ends_with("src/config/mod.rs");
         if is_ours || path.to_string_lossy().ends_with("tests.rs") {
             continue;
         }

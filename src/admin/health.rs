@@ -7,7 +7,7 @@ use std::fmt;
 
 use erlmcp_raft::{ReplicaStatus, Role, View};
 
-use crate::drain::DrainState;
+use crate::admission::drain::DrainState;
 
 /// One reason not to send new clients to this node.
 #[derive(Clone, Debug, PartialEq, Eq)]

@@ -7,12 +7,11 @@ use std::sync::Arc;
 use erlmcp_raft::ReplicaStatus;
 use rustix::process::{Resource, getrlimit};
 
-use super::status::StatusSource;
-use crate::clock;
-use crate::memory;
+use super::state::NodeState;
 use crate::telemetry::metrics::{Figure, Register};
+use crate::util::{clock, memory};
 
-impl StatusSource {
+impl NodeState {
     /// All figures of this node, with the measured ones as they are now. To add one, declare it in
     /// `src/telemetry/metrics/figure.rs` and set it here.
     pub(super) fn measured(&self, replica: &ReplicaStatus) -> &Arc<Register> {

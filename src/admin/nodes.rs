@@ -6,10 +6,10 @@ use axum::Json;
 use erlmcp_raft::ReplicaStatus;
 use serde_json::{Value, json};
 
-use super::status::StatusSource;
+use super::state::NodeState;
 use crate::api::{Figures, InCluster, Latency, Member, NodeFigures, Sums, Upstream, WithNodes};
-use crate::clock;
 use crate::telemetry::metrics::{Durations, Figure, Group, Kind, Report, Span, seconds};
+use crate::util::clock;
 
 /// Length of the time for which the percentiles of an upstream are shown.
 const UPSTREAM_SPAN: &str = "15m";
@@ -28,7 +28,7 @@ struct Node {
 
 impl Nodes {
     /// The members as `source` sees them now.
-    pub(super) fn now(source: &StatusSource, replica: &ReplicaStatus) -> Nodes {
+    pub(super) fn now(source: &NodeState, replica: &ReplicaStatus) -> Nodes {
         let (me, now_ms) = (replica.node, clock::monotonic_ms());
         let report = |member: &Member| match member.id == me {
             true => Some(source.report(replica)),

@@ -11,16 +11,14 @@ use axum::response::{IntoResponse, Response};
 use axum::routing::{MethodRouter, get, post};
 use serde::Serialize;
 
-use super::budget;
+use super::handlers::{budget, nodes, quota};
 use super::health::NotReady;
-use super::quota_order;
-use super::requests;
 use super::socket::ByOwner;
-use super::status::StatusSource;
+use super::state::NodeState;
 use super::token::AdminToken;
 use crate::admission::ClientRates;
 use crate::api::{Members, Reloaded, Status};
-use crate::host_check::HostCheck;
+use crate::auth::host_check::HostCheck;
 use crate::telemetry::metrics::{Format, Group};
 
 /// Paths with their handlers.
@@ -32,7 +30,7 @@ pub type Reload = Box<dyn Fn(bool) -> Result<Reloaded, String> + Send + Sync>;
 /// State shared by the routes.
 pub struct Admin {
     /// Source of the status.
-    pub source: Arc<StatusSource>,
+    pub source: Arc<NodeState>,
     /// Token that an order must carry.
     pub token: AdminToken,
     /// Checks who asks: a foreign page must not read `/cluster`.
@@ -54,14 +52,14 @@ impl Admin {
             .route("/cluster/throughput", part(|s| s.throughput, &[Group::Messages]))
             .route("/cluster/latency", part(|s| s.latency, &[Group::Latency, Group::Upstreams, Group::Tools]))
             .route("/metrics", get(metrics))
-            .route("/cluster/quota", get(quota_order::show).post(quota_order::set))
+            .route("/cluster/quota", get(quota::show).post(quota::set))
             .route("/cluster/budget", get(budget::show).post(budget::set))
-            .route("/cluster/limits", get(requests::limits).post(requests::unblock))
-            .route("/cluster/upstreams", get(requests::upstreams))
-            .route("/cluster/reload", post(requests::reload))
-            .route("/cluster/drain", post(requests::drain))
-            .route("/cluster/transfer", post(requests::transfer))
-            .route("/cluster/remove", post(requests::remove))
+            .route("/cluster/limits", get(nodes::limits).post(nodes::unblock))
+            .route("/cluster/upstreams", get(nodes::upstreams))
+            .route("/cluster/reload", post(nodes::reload))
+            .route("/cluster/drain", post(nodes::drain))
+            .route("/cluster/transfer", post(nodes::transfer))
+            .route("/cluster/remove", post(nodes::remove))
             .layer(from_fn_with_state(admin.clone(), refuse_foreign));
         // Health checks come from any orchestrator, with any host name.
         Router::new()
@@ -80,7 +78,7 @@ async fn refuse_foreign(State(admin): State<Arc<Admin>>, request: Request, next:
         return next.run(request).await;
     }
     let why = "this Host or Origin is not allowed; allow it with http.allowed_hosts or http.allowed_origins";
-    requests::AdminRefusal(StatusCode::FORBIDDEN, why.to_owned()).into_response()
+    nodes::AdminRefusal(StatusCode::FORBIDDEN, why.to_owned()).into_response()
 }
 
 async fn status(State(admin): State<Arc<Admin>>) -> Json<Status> {

@@ -7,9 +7,8 @@ use std::path::{Path, PathBuf};
 
 use axum::http::HeaderMap;
 use axum::http::header::AUTHORIZATION;
+use erlmcp_peer::random;
 use ring::hmac;
-
-use crate::random;
 
 /// Why the token file cannot be used.
 #[derive(Debug, thiserror::Error)]

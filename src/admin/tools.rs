@@ -7,7 +7,7 @@ use std::sync::Arc;
 use serde_json::{Value, json};
 use tokio::sync::{broadcast, watch};
 
-use super::status::StatusSource;
+use super::state::NodeState;
 use crate::api::Status;
 use crate::mcp::{
     CallResult, Caller, Catalog, Era, Event, Item, List, Method, Notification, Provider, RawJson, RawObject,
@@ -21,7 +21,7 @@ const QUOTA: &str = "cluster_quota";
 
 /// The provider of the node's own tools.
 pub struct NodeTools {
-    source: Arc<StatusSource>,
+    source: Arc<NodeState>,
     catalog: watch::Sender<Arc<Catalog>>,
     /// Never used: the tools do not change, and they have no tasks.
     events: broadcast::Sender<Event>,
@@ -33,7 +33,7 @@ impl NodeTools {
     /// With `is_gateway` the node declares prompts and resources before any upstream has listed them: legacy
     /// clients read the capabilities only once, when they connect. `has_tools`: the tools are offered.
     #[must_use]
-    pub fn new(source: Arc<StatusSource>, is_gateway: bool, has_tools: bool) -> NodeTools {
+    pub fn new(source: Arc<NodeState>, is_gateway: bool, has_tools: bool) -> NodeTools {
         let mut offer = catalog(is_gateway);
         if !has_tools {
             offer.tools.items.clear();

@@ -14,9 +14,9 @@ use parking_lot::Mutex;
 use tokio::sync::Notify;
 use tokio_util::sync::CancellationToken;
 
-use crate::clock;
-use crate::refusal::Refusal;
+use crate::mcp::refusal::Refusal;
 use crate::telemetry::metrics::{Figure, Register};
+use crate::util::clock;
 
 /// Admits connections; a clone is the same gate.
 #[derive(Clone)]

@@ -11,8 +11,8 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use parking_lot::Mutex;
 
 use crate::api::{BlockedAddress, LimitsReport, RefusedAddress};
-use crate::clock;
 use crate::config::ServiceConfig;
+use crate::util::clock;
 
 /// Addresses that are remembered.
 const KNOWN_MAX: usize = 10_000;

@@ -18,7 +18,7 @@ use ipnet::IpNet;
 
 use super::offenders::Offenders;
 use crate::api::LimitsReport;
-use crate::client_address::{TrustedProxies, address_block};
+use crate::auth::client_address::{TrustedProxies, address_block};
 use crate::config::{ServiceConfig, network, tool_rate};
 use crate::mcp::{ANONYMOUS, Message, Method};
 
@@ -278,8 +278,8 @@ impl ClientRates {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::clock::monotonic_ms;
     use crate::mcp::parse;
+    use crate::util::clock::monotonic_ms;
 
     fn rates(change: impl FnOnce(&mut ServiceConfig)) -> ClientRates {
         let mut config = ServiceConfig::default();

@@ -7,7 +7,7 @@ use std::fs::{self, DirBuilder};
 use std::os::unix::fs::DirBuilderExt as _;
 use std::path::Path;
 
-use erlmcp_peer::{ClusterSecret, create_private_file};
+use erlmcp_peer::{ClusterSecret, create_private_file, random};
 use erlmcp_raft::{Identity, Init};
 use serde_json::json;
 
@@ -15,7 +15,6 @@ use super::args::InitArgs;
 use super::error::CliError;
 use super::settings;
 use crate::config::Config;
-use crate::random;
 
 /// The file in a node's directory with its identity.
 pub(super) const IDENTITY_FILE: &str = "identity.json";

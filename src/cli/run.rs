@@ -7,8 +7,9 @@ use clap::{CommandFactory as _, Parser as _};
 
 use super::args::{BudgetCommand, Cli, Command, ConfigCommand, LimitsCommand, QuotaCommand, UpstreamCommand};
 use super::error::CliError;
-use super::start::{self, Launch};
+use super::start;
 use super::{admin, budget, doctor, init, limits, paint, quota, show, status, upstreams};
+use crate::node::Launch;
 
 /// Runs the program: `start` calls `run_node` once the configuration is checked.
 pub fn run<E: Display>(run_node: impl FnOnce(Launch) -> Result<(), E>) -> ExitCode {

@@ -8,29 +8,16 @@ use std::fmt::Display;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr, ToSocketAddrs as _, UdpSocket};
 use std::path::Path;
 
-use crate::config::{Address, Config, Format, Listen, Sources};
-use crate::telemetry::{self, Lines};
-
 use super::args::StartArgs;
 use super::ensure;
 use super::error::CliError;
-use super::files::OpenFiles;
 use super::init::{IDENTITY_FILE, JOIN_FILE};
 use super::private;
 use super::settings;
-
-/// Everything that a node needs for its start.
-#[derive(Clone, Debug)]
-pub struct Launch {
-    /// The proven configuration.
-    pub config: Config,
-    /// Sources of the configuration, to read it again.
-    pub sources: Sources,
-    /// The limit on open files, raised already as far as configuration and system allow.
-    pub open_files: OpenFiles,
-    /// The peer address of a member to join through, from the flag or from `init`.
-    pub join: Option<String>,
-}
+use crate::config::{Address, Config, Format, Listen};
+use crate::node::Launch;
+use crate::telemetry::{self, Lines};
+use crate::util::open_files::OpenFiles;
 
 /// Runs the node until it ends.
 pub(super) fn start<E: Display>(

@@ -9,9 +9,9 @@ use super::paint::{Grid, Paint, Tone, print};
 use super::settings;
 use super::status::page;
 use crate::api::{self, HealthState};
-use crate::clock;
 use crate::config::Upstream;
 use crate::upstream::{CheckStep, UpstreamOptions, check_upstream, missing_program};
+use crate::util::clock;
 
 /// Longest prefix that leaves room for a name within the 64 characters that the APIs of models accept.
 const PREFIX_CHARS_MAX: usize = 32;

@@ -2,8 +2,8 @@
 
 use bytes::Bytes;
 
+use crate::mcp::refusal::Refusal;
 use crate::mcp::{Id, RawJson, RpcError, encode_error, encode_error_without_id, encode_result};
-use crate::refusal::Refusal;
 
 /// The last message of a request, encoded.
 #[derive(Clone, Debug)]

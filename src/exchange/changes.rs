@@ -10,9 +10,9 @@ use tokio::sync::broadcast::error::RecvError;
 
 use super::subscription_guard::renew;
 use super::{Exchange, capabilities};
-use crate::clock;
 use crate::mcp::{Catalog, Era, Event, ListKind, Method, RawObject, encode_notification};
 use crate::session::Shortage;
+use crate::util::clock;
 
 /// Interval of the search for idle sessions: a small part of the shortest idle timeout.
 const SWEEP_INTERVAL: Duration = Duration::from_secs(10);

@@ -18,7 +18,7 @@ use super::listen::Listening;
 use super::{EncodedResponse, Exchange, MessageOrigin, PendingCall, Rejected, StreamItem};
 use crate::mcp::{Id, Outbound, Request, RpcError, Version};
 use crate::session::{EventId, LoggedEvent, OWN_STREAM, Reader, Session};
-use crate::timer::Deadline;
+use crate::util::timer::Deadline;
 
 /// The first revision whose clients accept an event without data as a starting point.
 const PRIMED_SINCE: &str = "2025-11-25";

@@ -3,12 +3,12 @@
 use std::sync::Arc;
 
 use super::{EncodedResponse, Exchange, MessageOrigin, Rejected, Reply, bounds};
-use crate::clock;
+use crate::mcp::refusal::Refusal;
 use crate::mcp::{
     ClientCapabilities, Era, LEGACY_LATEST, RawJson, RawObject, Request, RpcError, Version, raw,
 };
-use crate::refusal::Refusal;
 use crate::session::{Session, SessionParams, Shortage};
+use crate::util::clock;
 
 /// Longest `clientInfo` of `initialize`, which is kept as long as the session.
 const CLIENT_INFO_BYTES_MAX: usize = 4_096;

@@ -8,14 +8,14 @@ use tracing::Instrument as _;
 use super::spans::{end_span, log_span};
 use super::{EncodedResponse, Exchange, MessageOrigin, PendingCall, Rejected, Reply, capabilities};
 use crate::admission::Slot;
-use crate::clock;
+use crate::mcp::refusal::Refusal;
 use crate::mcp::{
     Caller, Era, LogLevel, Method, Notification, RawJson, RawObject, Request, Responder, Routing, RpcError,
     SessionPort, code,
 };
-use crate::refusal::Refusal;
 use crate::session::{NotBegun, RunningRequest, Session, Shortage};
-use crate::timer::Deadline;
+use crate::util::clock;
+use crate::util::timer::Deadline;
 
 impl Exchange {
     /// The live session that the sender names.

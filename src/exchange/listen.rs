@@ -20,12 +20,12 @@ use super::legacy::lost;
 use super::subscription_guard::SubscriptionGuard;
 use super::{Exchange, bounds, capabilities};
 use crate::admission::Slot;
+use crate::mcp::refusal::Refusal;
 use crate::mcp::{
     Caller, Catalog, Era, Event, Id, ListKind, Method, RawJson, RawObject, Request, RpcError, TaskName,
     encode_modern_result, encode_notification, raw,
 };
-use crate::refusal::Refusal;
-use crate::timer::Deadline;
+use crate::util::timer::Deadline;
 
 /// Open `subscriptions/listen` streams on a node: as many as sessions, which they stand for.
 pub const LISTENERS_MAX: usize = 100_000;

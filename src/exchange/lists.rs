@@ -5,11 +5,11 @@ use std::sync::Arc;
 use parking_lot::Mutex;
 
 use super::{EncodedResponse, Exchange, Reply};
-use crate::clock;
 use crate::mcp::{
     Catalog, Era, ListKind, Method, RawJson, RawObject, Request, Routing, Version, add_cache_meta,
     add_server_meta, encode_result_parts, raw,
 };
+use crate::util::clock;
 
 /// Time for which a client may cache `server/discover`; listeners are notified of changed lists at once.
 const DISCOVER_TTL_MS: u64 = 60_000;

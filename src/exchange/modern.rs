@@ -14,12 +14,12 @@ use super::{
     listen, questions,
 };
 use crate::admission::Slot;
-use crate::client_address::address_block;
-use crate::clock;
+use crate::auth::client_address::address_block;
 use crate::mcp::{
     Caller, ClientCapabilities, Era, Method, Request, Responder, Routing, RpcError, Version,
     encode_modern_result,
 };
+use crate::util::clock;
 
 impl Exchange {
     pub(super) fn serve_modern(

@@ -8,7 +8,7 @@ use smol_str::SmolStr;
 use super::headers::single;
 use super::{VersionHeader, parse_revision};
 use crate::admission::Slot;
-use crate::drain::Arrival;
+use crate::admission::drain::Arrival;
 use crate::mcp::{Era, RpcError};
 
 /// Sender of a message, and the way on which it came.

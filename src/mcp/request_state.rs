@@ -5,8 +5,9 @@
 
 use std::sync::Arc;
 
+use erlmcp_peer::random;
+
 use super::RpcError;
-use crate::random;
 
 /// Makes the `requestState` of this node, and recognises those of its cluster.
 #[derive(Clone, Debug)]

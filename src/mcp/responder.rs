@@ -13,7 +13,8 @@ use tokio::sync::{Notify, oneshot};
 use tokio_util::sync::CancellationToken;
 
 use super::{Id, Method, RawJson, Response, encode_notification, encode_request};
-use crate::queue::{self, QueueReceiver, QueueSender};
+use crate::util::queue;
+use crate::util::queue::{QueueReceiver, QueueSender};
 
 /// Messages that may wait in one responder before the sender has to.
 pub const RESPONDER_MESSAGES_MAX: usize = 64;

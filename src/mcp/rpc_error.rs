@@ -6,7 +6,7 @@
 use serde::{Deserialize, Serialize};
 
 use super::{Era, RawJson, raw};
-use crate::refusal::Refusal;
+use crate::mcp::refusal::Refusal;
 
 /// The codes used here, by name.
 pub mod code {

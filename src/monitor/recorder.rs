@@ -2,8 +2,8 @@
 
 use std::sync::{Arc, OnceLock};
 
+use crate::mcp::refusal::Refusal;
 use crate::mcp::{Method, code};
-use crate::refusal::Refusal;
 use crate::telemetry::metrics::{Figure, Histogram, OTHER, Register};
 
 /// Counts the work of this node; shared by all code that serves clients.

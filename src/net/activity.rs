@@ -12,7 +12,7 @@ use futures_util::task::AtomicWaker;
 use parking_lot::Mutex;
 use tokio::sync::oneshot;
 
-use crate::clock;
+use crate::util::clock;
 
 /// Time for a connection without any request to send one, once the node drains.
 const FIRST_TIME: Duration = Duration::from_secs(1);

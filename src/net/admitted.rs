@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use super::activity::Activity;
 use crate::admission::Slot;
-use crate::drain::Arrival;
+use crate::admission::drain::Arrival;
 
 /// An admitted connection; a clone is the same one.
 #[derive(Clone)]

@@ -4,7 +4,7 @@
 
 use tokio_util::sync::CancellationToken;
 
-use crate::drain::DrainState;
+use crate::admission::drain::DrainState;
 
 /// The steps of an end; a clone shares them.
 #[derive(Clone, Debug, Default)]

@@ -25,10 +25,10 @@ use super::activity::{Activity, CloseOrder};
 use super::admitted::Admitted;
 use super::open_connections::{Listed, OpenConnections};
 use crate::admission::{AcceptRate, ClientRates, Gate, Slot, TurnedAway};
-use crate::clock;
 use crate::config::ServiceConfig;
+use crate::mcp::refusal::Refusal;
 use crate::monitor::{OpenConnection, Recorder};
-use crate::refusal::Refusal;
+use crate::util::clock;
 
 /// Connections that the kernel holds for us to accept.
 const BACKLOG: u32 = 2048;

@@ -115,7 +115,7 @@ impl OpenConnections {
 mod tests {
     use super::*;
     use crate::admission::Gate;
-    use crate::clock;
+    use crate::util::clock;
 
     fn connected(at_ms: u64) -> Admitted {
         let slot = Gate::alone(1).admit().unwrap();

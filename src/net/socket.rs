@@ -20,8 +20,8 @@ use tokio_util::either::Either;
 use super::admitted::Admitted;
 use super::listener::Stream;
 use crate::admission::Turn;
-use crate::clock;
-use crate::timer::Deadline;
+use crate::util::clock;
+use crate::util::timer::Deadline;
 
 /// Time limit of each wait.
 #[derive(Clone, Copy, Debug)]

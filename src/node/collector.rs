@@ -8,7 +8,7 @@ use tokio::runtime::Handle;
 use tokio_util::sync::CancellationToken;
 
 use super::error::NodeError;
-use crate::admin::StatusSource;
+use crate::admin::NodeState;
 use crate::config::{Config, Origin};
 use crate::telemetry::{Collector, CollectorError, CollectorOptions, Traces};
 use crate::upstream::tls;
@@ -22,7 +22,7 @@ const LAST_METRICS_TIME: Duration = Duration::from_secs(1);
 /// The collector, and all that it gets.
 pub(super) struct Telemetry {
     pub(super) traces: Traces,
-    to: Option<(Arc<Collector>, Arc<StatusSource>)>,
+    to: Option<(Arc<Collector>, Arc<NodeState>)>,
 }
 
 impl Telemetry {
@@ -33,7 +33,7 @@ impl Telemetry {
     /// says so.
     pub(super) fn start(
         config: &Config,
-        source: &Arc<StatusSource>,
+        source: &Arc<NodeState>,
         runtime: &Handle,
         stop: &CancellationToken,
     ) -> Result<Telemetry, NodeError> {
@@ -77,7 +77,7 @@ impl Telemetry {
 fn connect(
     config: &Config,
     is_fixed: bool,
-    source: &StatusSource,
+    source: &NodeState,
     runtime: &Handle,
 ) -> Result<(Collector, Traces), CollectorError> {
     let telemetry = &config.sections.telemetry;
@@ -94,7 +94,7 @@ fn connect(
     Collector::new(options, runtime)
 }
 
-async fn send_metrics(collector: &Collector, source: &StatusSource) {
+async fn send_metrics(collector: &Collector, source: &NodeState) {
     let interval = std::env::var("OTEL_METRIC_EXPORT_INTERVAL").ok().and_then(|text| text.parse().ok());
     let interval = Duration::from_millis(interval.unwrap_or(METRICS_EVERY_MS).max(100));
     loop {

@@ -7,10 +7,11 @@ use erlmcp_ledger::{Budget, GUARANTEED_PERCENT_MAX, Instance, Limits};
 use erlmcp_peer::{ClusterSecret, PeerRoutes};
 use erlmcp_raft::{Identity, ReplicaOptions, Timing};
 
-use crate::cli::{Launch, OpenFiles};
+use super::Launch;
 use crate::config::{Config, FilesPlan, Lease, ServiceConfig};
 use crate::mcp::{RawJson, raw};
-use crate::memory::Memory;
+use crate::util::memory::Memory;
+use crate::util::open_files::OpenFiles;
 
 /// Messages that arrive hold no more than this part of the memory.
 const BODIES_PART: u64 = 16;
@@ -89,7 +90,7 @@ pub(super) fn quota_identity(launch: &Launch, identity: &Identity) -> erlmcp_quo
     erlmcp_quota::Identity {
         node: identity.node_id,
         incarnation: identity.incarnation,
-        instance: Instance::new(u128::from_le_bytes(crate::random::bytes())),
+        instance: Instance::new(u128::from_le_bytes(erlmcp_peer::random::bytes())),
         start: identity.starts,
         nodes_expected: clamp(expected(launch)),
     }

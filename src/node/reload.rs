@@ -3,10 +3,10 @@
 
 use std::sync::Arc;
 
+use super::Launch;
 use super::{options, upstreams};
-use crate::admin::{NodeTools, StatusSource};
+use crate::admin::{NodeState, NodeTools};
 use crate::api::Reloaded;
-use crate::cli::Launch;
 use crate::config::{self, Config, LISTS, Settings};
 use crate::mcp::Provider;
 use crate::router::Router;
@@ -14,7 +14,7 @@ use crate::router::Router;
 /// Everything that a new configuration can change.
 pub(super) struct Reloader {
     pub(super) launch: Launch,
-    pub(super) source: Arc<StatusSource>,
+    pub(super) source: Arc<NodeState>,
     pub(super) router: Arc<Router>,
 }
 
@@ -48,7 +48,7 @@ impl Reloader {
 }
 
 /// The upstreams, then the node's own tools, which must not hide a tool of an upstream.
-pub(super) fn providers(config: &Config, source: &Arc<StatusSource>) -> Vec<Arc<dyn Provider>> {
+pub(super) fn providers(config: &Config, source: &Arc<NodeState>) -> Vec<Arc<dyn Provider>> {
     let behind = source.upstreams.providers();
     let has_tools = behind.is_empty() || config.sections.admin.tools;
     let own = NodeTools::new(source.clone(), !behind.is_empty(), has_tools);

@@ -12,30 +12,29 @@ use tokio::runtime::{Builder, Handle, Runtime};
 use tokio::task::JoinSet;
 use tokio_util::sync::CancellationToken;
 
-use super::alike::Alike;
+use super::Launch;
 use super::bind::{Bound, Ports};
 use super::collector::Telemetry;
-use super::drain;
 use super::error::NodeError;
 use super::reload::{self, Reloader};
 use super::stop::{self, Hints, Signals};
-use super::waiting::WaitingCalls;
-use super::{figures, leader, operators, options, upstreams};
-use crate::admin::{Admin, AdminToken, Readiness, StatusSource};
+use super::{operators, options, upstreams};
+use crate::admin::{Admin, AdminToken, NodeState, Readiness};
 use crate::admission::{Gate, SharedBudget};
-use crate::affinity;
-use crate::cli::Launch;
-use crate::clock;
+use crate::cluster::config_drift::Alike;
+use crate::cluster::quota::{KeptFile, ShareKeeper, ShareOptions};
+use crate::cluster::relay_routes::WaitingCalls;
+use crate::cluster::{drain, leader_log, metrics_sync};
 use crate::config::ServiceConfig;
 use crate::exchange::{Exchange, ExchangeOptions, LISTENERS_MAX};
 use crate::monitor::{ClusterFigures, Recorder};
 use crate::net::{Clients, Ending, Listener, ListenerOptions};
-use crate::quota::{KeptFile, ShareKeeper, ShareOptions};
 use crate::router::{Router, TaskKey};
 use crate::telemetry::Traces;
 use crate::telemetry::metrics::History;
 use crate::transport::{HttpProtocol, HttpService, LineProtocol};
 use crate::upstream::Upstreams;
+use crate::util::{affinity, clock};
 
 /// Threads of Raft, quota and store. They are apart from those of the clients, so that a flood of requests
 /// does not delay a heartbeat.
@@ -87,7 +86,7 @@ async fn run_node(launch: Launch, bound: Bound, control: &Handle) -> Result<(), 
     let alike = Alike::default();
     let cluster = ClusterFigures::new(config.sections.monitor.sync_interval_ms, clock::monotonic_ms());
     let waiting = WaitingCalls::new(&secret, config.node_id);
-    let routes = waiting.routes(figures::routes(alike.routes(), &cluster), &config.sections.http);
+    let routes = waiting.routes(metrics_sync::routes(alike.routes(), &cluster), &config.sections.http);
     let options = options::replica(&launch, identity, secret, bound.peer, routes);
     let replica = spawn_on(control, Replica::start(options)).await??;
     let files = options::files(config, launch.open_files);
@@ -98,12 +97,12 @@ async fn run_node(launch: Launch, bound: Bound, control: &Handle) -> Result<(), 
     let upstreams = Arc::new(upstreams::start(config, &files, &gate, waiting.states.clone())?);
     let comparing = alike.clone().watch(upstreams.clone(), replica.handle());
     let source = status_source(&launch, gate, &replica, readiness, (upstreams.clone(), alike, cluster));
-    let telling = figures::send(source.clone());
+    let telling = metrics_sync::send(source.clone());
     let telemetry = Telemetry::start(config, &source, control, &ending.drain)?;
     let mut tasks = JoinSet::new();
     tasks.spawn(sample(source.clone(), ending.drain.clone()));
     let following = drain::follow(config.node_id, replica.handle().views(), ending.state.clone());
-    let watching = leader::watch(replica.handle(), config.sections.raft.election_max_ms);
+    let watching = leader_log::watch(replica.handle(), config.sections.raft.election_max_ms);
     let parts = Parts {
         service,
         source,
@@ -162,7 +161,7 @@ fn keep_share(launch: &Launch, replica: &Replica, ceiling: u32, control: &Handle
 /// Service for clients and operators.
 struct Parts {
     service: Arc<ServiceConfig>,
-    source: Arc<StatusSource>,
+    source: Arc<NodeState>,
     token: AdminToken,
     task_key: TaskKey,
     traces: Traces,
@@ -260,9 +259,9 @@ fn status_source(
     replica: &Replica,
     readiness: Readiness,
     (upstreams, alike, cluster): (Arc<Upstreams>, Alike, ClusterFigures),
-) -> Arc<StatusSource> {
+) -> Arc<NodeState> {
     let config = &launch.config;
-    Arc::new(StatusSource {
+    Arc::new(NodeState {
         replica: replica.handle(),
         recorder: Arc::new(Recorder::new(gate.figures().clone())),
         cluster,
@@ -293,7 +292,7 @@ async fn spawn_on<T: Send + 'static>(
     control.spawn(work).await.map_err(failed)
 }
 
-async fn sample(source: Arc<StatusSource>, stop: CancellationToken) {
+async fn sample(source: Arc<NodeState>, stop: CancellationToken) {
     let mut ticks = tokio::time::interval(SAMPLE_INTERVAL);
     loop {
         tokio::select! {
@@ -306,8 +305,8 @@ async fn sample(source: Arc<StatusSource>, stop: CancellationToken) {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::cli::OpenFiles;
     use crate::config::{Config, Sources};
+    use crate::util::open_files::OpenFiles;
 
     #[tokio::test(flavor = "multi_thread")]
     async fn a_member_serves_messages_before_the_task_of_its_share_has_run() {

@@ -10,7 +10,7 @@ use serde_json::json;
 use super::created::{Created, HELD_MAX, OWNED_MAX};
 use super::dispatch::RoutedRequest;
 use super::owner::Owner;
-use super::shown::{show_links, with_links};
+use super::rewrite::{show_links, with_links};
 use super::task_ids::Says;
 use super::task_key::{Purpose, TaskKey};
 use crate::mcp::{

@@ -13,15 +13,15 @@ use super::by_task::Tasks;
 use super::follow::{Followed, follow, follow_events};
 use super::merge::{Merged, Route};
 use super::names::prefixed;
+use super::rewrite::{ProviderNames, shown_uri, with_links};
 use super::router::Shared;
-use super::shown::{ProviderNames, shown_uri, with_links};
-use crate::clock;
 use crate::mcp::{
     CallResult, Caller, Catalog, Era, Event, HeaderParam, ListKind, Method, Notification, Provider, RawJson,
     RawObject, Request, Responder, Routing, RpcError, Served, TaskName, add_cache_meta, code, is_tool_error,
     raw,
 };
 use crate::telemetry::metrics::{Figure, Register, TOOL_ERROR};
+use crate::util::clock;
 
 /// Upstreams that are asked at the same time for a resource that none of them lists.
 const READS_AT_ONCE: usize = 32;

@@ -10,7 +10,7 @@ use tokio::sync::{SetOnce, broadcast, watch};
 use tokio_util::sync::CancellationToken;
 
 use super::merge::{CatalogSource, Merged};
-use super::shown::shown_uri;
+use super::rewrite::shown_uri;
 use crate::mcp::{Catalog, Era, Event, Provider};
 
 /// The merged catalogs of one era.

@@ -7,11 +7,11 @@
 //! never tell why a seal does not open.
 
 use data_encoding::BASE64URL_NOPAD;
+use erlmcp_peer::random;
 use ring::aead::{Aad, CHACHA20_POLY1305, LessSafeKey, NONCE_LEN, Nonce, UnboundKey};
 use ring::{hkdf, hmac};
 
 use super::owner::Owner;
-use crate::random;
 
 /// Purpose of a seal; its name is the prefix of the seal, and the seal is bound to it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -107,8 +107,8 @@ mod tests {
     use super::super::table::Sessions;
     use super::*;
     use crate::config::{self, ServiceConfig};
+    use crate::mcp::refusal::Refusal;
     use crate::mcp::{ANONYMOUS, LEGACY_LATEST};
-    use crate::refusal::Refusal;
     use crate::session::SessionParams;
 
     fn sessions(session: config::Session) -> Sessions {

@@ -4,7 +4,7 @@
 
 use std::sync::Arc;
 
-use crate::random;
+use erlmcp_peer::random;
 
 /// Longest id that is looked up at all.
 pub const ID_LENGTH_MAX: usize = 128;

@@ -20,8 +20,8 @@ use super::log::{After, EventId, LoggedEvent};
 use super::reader::{Reader, StreamGone};
 use super::streams::{OWN, Streams};
 use crate::config::ServiceConfig;
+use crate::mcp::refusal::Refusal;
 use crate::mcp::{ClientCapabilities, Held, Id, LogLevel, RawJson, ServerRequests, SessionPort, Version};
-use crate::refusal::Refusal;
 
 /// Most subscriptions of one session: enough for a person or an agent, and too few to fill the node's index.
 const SUBSCRIPTIONS_MAX: usize = 1_000;

@@ -13,10 +13,10 @@ use super::holders::{Holders, Shortage};
 use super::id::{ID_LENGTH_MAX, mint};
 use super::level::LevelCounts;
 use super::session::{Session, SessionParams};
-use crate::client_address::address_block;
+use crate::auth::client_address::address_block;
 use crate::config::ServiceConfig;
 use crate::mcp::ANONYMOUS;
-use crate::refusal::Refusal;
+use crate::mcp::refusal::Refusal;
 
 /// Parts of the table, each with its own lock.
 const SHARDS: usize = 32;

@@ -334,10 +334,10 @@ mod tests {
         let roots = exporter.get_finished_spans().unwrap();
         assert_eq!(roots.len(), malformed.len());
         assert!(roots.iter().all(|root| root.parent_span_id == SpanId::INVALID));
-        let start_ms = crate::clock::monotonic_ms();
+        let start_ms = crate::util::clock::monotonic_ms();
         let sampled = (0..1_000).filter(|_| begin(&none, SAMPLED).is_some()).count();
         // The limiter reads the real clock, and earns a span in 20 ms.
-        let earned = usize::try_from((crate::clock::monotonic_ms() - start_ms) / 20 + 2).unwrap();
+        let earned = usize::try_from((crate::util::clock::monotonic_ms() - start_ms) / 20 + 2).unwrap();
         assert!((50..=50 + earned).contains(&sampled), "{sampled}, of which 50 at once");
         assert_eq!(figures.by_label(Figure::TelemetryDropped)["too_many"], 1_000 - sampled as u64);
     }

@@ -10,7 +10,7 @@ use http::{HeaderMap, HeaderName, HeaderValue, StatusCode, header};
 
 use crate::exchange::{EncodedResponse, Rejected};
 use crate::mcp::RpcError;
-use crate::refusal::Refusal;
+use crate::mcp::refusal::Refusal;
 
 /// The header that names a legacy session.
 pub(super) const SESSION_ID: HeaderName = HeaderName::from_static("mcp-session-id");

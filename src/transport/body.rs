@@ -15,7 +15,7 @@ use super::HttpService;
 use super::body_budget::{BodyBudget, ChargedBody};
 use super::link::Link;
 use crate::mcp::RpcError;
-use crate::timer::Deadline;
+use crate::util::timer::Deadline;
 
 /// Bytes beyond the limit that are read and dropped, so that the refusal arrives: a client that is still
 /// writing when the connection closes often sees only the closed connection.

@@ -11,7 +11,7 @@ use std::sync::Arc;
 use parking_lot::Mutex;
 use tokio_util::sync::CancellationToken;
 
-use crate::client_address::address_block;
+use crate::auth::client_address::address_block;
 
 /// The budget; a clone is the same.
 #[derive(Clone, Debug)]

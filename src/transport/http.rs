@@ -38,11 +38,12 @@ use super::link::Link;
 use super::websocket::{BecomesWebSocket, WebSocket};
 use super::{HttpService, sse, streamable};
 use crate::admission::{AcceptRate, ClientRates};
-use crate::client_address::{ClientAddress, TrustedProxies};
+use crate::auth::client_address::{ClientAddress, TrustedProxies};
 use crate::config::{self, ServiceConfig};
+use crate::mcp::refusal::Refusal;
 use crate::net::{Admitted, Ending, PARTING_TIME, Protocol, Serving, Socket, Stream, Timeouts, part};
-use crate::refusal::Refusal;
-use crate::timer::{self, Deadline};
+use crate::util::timer;
+use crate::util::timer::Deadline;
 
 /// Time for the request of a client that is refused, and our answer.
 const REFUSED_TIME: Duration = Duration::from_secs(1);
@@ -83,7 +84,7 @@ enum AfterHyper {
 ///
 /// In the request's extensions handlers find the client's address as [`ClientAddress`].
 ///
-/// [`ClientAddress`]: crate::client_address::ClientAddress
+/// [`ClientAddress`]: crate::auth::client_address::ClientAddress
 pub struct HttpProtocol {
     /// Serves `/mcp` without a search for its route.
     edge: Option<Arc<HttpService>>,

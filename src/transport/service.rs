@@ -14,9 +14,9 @@ use super::link::Link;
 use super::sse_pair::{self, SseStreams};
 use super::streamable::{self, guard};
 use super::websocket;
+use crate::auth::host_check::HostCheck;
 use crate::config::ServiceConfig;
 use crate::exchange::Exchange;
-use crate::host_check::HostCheck;
 use crate::mcp::ANONYMOUS;
 
 /// The HTTP service.

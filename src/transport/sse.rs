@@ -15,7 +15,7 @@ use http::{HeaderMap, HeaderName, HeaderValue, header};
 
 use crate::exchange::{Events, StreamEvent};
 use crate::mcp::one_line;
-use crate::timer::Deadline;
+use crate::util::timer::Deadline;
 
 /// A comment without the end of an event: after an id, some clients take a comment with an end for an event
 /// without data.

@@ -24,8 +24,9 @@ use crate::exchange::{Rejected, StreamEvent};
 use crate::mcp::{RpcError, code};
 use crate::monitor::NewTransport;
 use crate::net::Admitted;
-use crate::queue::{self, QueueReceiver, QueueSender};
-use crate::timer::Deadline;
+use crate::util::queue;
+use crate::util::queue::{QueueReceiver, QueueSender};
+use crate::util::timer::Deadline;
 
 /// Path for messages.
 pub(super) const MESSAGES: &str = "/mcp/messages";

@@ -16,11 +16,11 @@ use super::answer_form::{self, AnswerForm};
 use super::body;
 use super::link::Link;
 use super::{HttpService, sse};
-use crate::clock;
+use crate::auth::host_check::OriginError;
 use crate::exchange::{EncodedResponse, Exchange, MessageOrigin, Rejected, Reply};
-use crate::host_check::OriginError;
+use crate::mcp::refusal::Refusal;
 use crate::mcp::{Era, RpcError};
-use crate::refusal::Refusal;
+use crate::util::clock;
 
 const METHODS: &str = "GET, POST, DELETE, OPTIONS";
 /// Response headers that web pages may read.

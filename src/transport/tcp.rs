@@ -18,9 +18,9 @@ use super::lines::{LineBuffer, ReceivedLine};
 use super::proxy_header;
 use super::{HttpProtocol, HttpService};
 use crate::exchange::Rejected;
+use crate::mcp::refusal::Refusal;
 use crate::mcp::{RpcError, code, one_line};
 use crate::net::{Admitted, PARTING_TIME, Protocol, Socket, Stream, part};
-use crate::refusal::Refusal;
 
 /// Serves lines.
 pub struct LineProtocol {

@@ -13,10 +13,9 @@ use std::time::Duration;
 use bytes::Bytes;
 use http::StatusCode;
 
+use super::credentials::resolve;
 use crate::config::Upstream;
 use crate::mcp::{Disconnected, RpcError};
-
-use super::secrets::resolve;
 
 /// An HTTP status other than success.
 #[derive(Clone, Debug)]

@@ -5,8 +5,8 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use super::http::own_authorities;
-use super::secrets::{headers, resolve};
+use super::credentials::{headers, resolve};
+use super::transport::http::own_authorities;
 use crate::admission::SharedBudget;
 use crate::config;
 use crate::telemetry::metrics::Register;

@@ -6,21 +6,20 @@ use std::time::Duration;
 
 use tokio::sync::{broadcast, watch};
 
+use super::bridge;
+use super::client::question_tokens;
+use super::failure::Failure;
+use super::permits::RequestPermit;
+use super::pool::connections::Connections;
+use super::pool::sessions::SessionConnections;
+use super::supervisor::supervise;
+use super::upstream_state::UpstreamState;
 use crate::api::Upstream;
-use crate::clock;
 use crate::mcp::{
     Caller, Catalog, Era, Event, LogLevel, Method, Names, Notification, Provider, RawJson, RawObject,
     Request, Responder, RpcError, Served,
 };
-
-use super::bridge;
-use super::client::question_tokens;
-use super::connections::Connections;
-use super::failure::Failure;
-use super::permits::RequestPermit;
-use super::sessions::SessionConnections;
-use super::supervisor::supervise;
-use super::upstream_state::UpstreamState;
+use crate::util::clock;
 
 /// Interval at which a removed upstream is checked for running requests.
 const RETIRE_CHECK: Duration = Duration::from_millis(100);

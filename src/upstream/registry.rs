@@ -11,18 +11,17 @@ use ring::digest;
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
 
+use super::options::UpstreamOptions;
+use super::pool::connections::Connections;
+use super::provider::UpstreamProvider;
+use super::transport::Connector;
+use super::transport::http::HttpConnector;
+use super::transport::stdio::StdioConnector;
+use super::transport::stdio::child::Spawner;
+use super::upstream_state::UpstreamState;
 use crate::api::{Reloaded, Upstream};
 use crate::config::{self, Instances};
 use crate::mcp::{Provider, RequestStates};
-
-use super::connections::Connections;
-use super::http::HttpConnector;
-use super::options::UpstreamOptions;
-use super::provider::UpstreamProvider;
-use super::stdio::StdioConnector;
-use super::stdio::child::Spawner;
-use super::transport::Connector;
-use super::upstream_state::UpstreamState;
 
 /// Steps of an orderly end (see [`UpstreamOptions::stop_step_ms`]) that an upstream may take one after the
 /// other.

@@ -16,7 +16,7 @@ use parking_lot::Mutex;
 use tokio::sync::Semaphore;
 
 use super::permits::{NoPermit, part_of};
-use crate::affinity;
+use crate::util::affinity;
 
 /// Time for which one start or end delays the next one: most programs need the processor only at first.
 const TURN: Duration = Duration::from_millis(250);

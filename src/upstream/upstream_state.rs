@@ -14,14 +14,6 @@ use parking_lot::Mutex;
 use tokio::sync::{Notify, broadcast};
 use tokio_util::sync::CancellationToken;
 
-use crate::api::{HealthState, Upstream};
-use crate::mcp::{
-    Caller, Era, Event, Method, Names, RawJson, RawObject, Request, Responder, RpcError, TaskName,
-    encode_notification,
-};
-use crate::refusal::Refusal;
-use crate::timer::Deadline;
-
 use super::bridge;
 use super::catalog::CatalogStore;
 use super::failure::{Failure, HttpRefusal};
@@ -29,6 +21,13 @@ use super::health::{HealthCell, HealthSnapshot, UpstreamCounters};
 use super::options::UpstreamOptions;
 use super::permits::{NoPermit, RequestPermit, RequestPermits};
 use super::session_slots::SessionSlots;
+use crate::api::{HealthState, Upstream};
+use crate::mcp::refusal::Refusal;
+use crate::mcp::{
+    Caller, Era, Event, Method, Names, RawJson, RawObject, Request, Responder, RpcError, TaskName,
+    encode_notification,
+};
+use crate::util::timer::Deadline;
 
 /// Events that a reader may lag behind before it has to take it as "anything may have changed".
 const EVENTS_MAX: usize = 1_024;

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use erlmcp::clock::monotonic_ms;
+use erlmcp::util::clock::monotonic_ms;
 use tokio::time::timeout;
 
 use crate::server::{Server, initialize};

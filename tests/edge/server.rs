@@ -4,7 +4,7 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 
 use erlmcp::admission::{Gate, SharedBudget};
-use erlmcp::client_address::ClientAddress;
+use erlmcp::auth::client_address::ClientAddress;
 use erlmcp::config::ServiceConfig;
 use erlmcp::exchange::{Exchange, ExchangeOptions, LISTENERS_MAX};
 use erlmcp::mcp::{Provider, raw};

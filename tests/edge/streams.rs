@@ -1,7 +1,7 @@
 //! Server-sent events of legacy sessions: what they carry, how they break and go on.
 
-use erlmcp::clock;
 use erlmcp::mcp::Event;
+use erlmcp::util::clock;
 use serde_json::json;
 
 use crate::fake::{call, request, until};

@@ -7,27 +7,18 @@ use crate::imports::{imports, module_of};
 
 /// Rows from the top down.
 const ROWS: &[&[&str]] = &[
-    &["main", "cli", "node"],
+    &["main"],
+    &["cli"],
+    &["node"],
+    &["cluster"],
     &["transport", "admin"],
     &["exchange"],
-    &["quota", "relay"],
+    &["relay"],
     &["net", "router", "upstream"],
     &["admission", "session", "monitor"],
-    &["api", "host_check", "mcp"],
-    &[
-        "affinity",
-        "causes",
-        "client_address",
-        "clock",
-        "drain",
-        "memory",
-        "queue",
-        "random",
-        "refusal",
-        "telemetry",
-        "timer",
-        "config",
-    ],
+    &["api", "mcp"],
+    &["auth"],
+    &["config", "telemetry", "util"],
 ];
 
 fn row(folder: &str) -> Option<usize> {
@@ -47,7 +38,7 @@ pub(crate) fn violations(path: &str, masked: &str) -> Vec<(usize, String)> {
             Some(row) if row < own_row => {
                 Some((at, format!("{own} must not import {other}, a higher layer")))
             }
-            Some(row) if row == own_row && row > 0 => {
+            Some(row) if row == own_row => {
                 Some((at, format!("{own} must not import {other}, in the same row")))
             }
             Some(_) => None,

@@ -253,22 +253,22 @@ mod samples {
 
     #[test]
     fn a_file_without_a_module_doc_is_caught() {
-        caught("src/clock.rs", "use std::fmt;\n", "opens with //!");
+        caught("src/util/clock.rs", "use std::fmt;\n", "opens with //!");
     }
 
     #[test]
     fn a_method_named_by_a_literal_is_caught() {
         let text = "//! X.\nfn a(b: &str) -> bool { b == \"tools/call\" }\n";
-        caught("src/node.rs", text, "`mcp::Method`");
+        caught("src/node/mod.rs", text, "`mcp::Method`");
         fine("src/mcp/method.rs", text);
         fine("tests/edge/wire.rs", text);
     }
 
     #[test]
     fn confined_dependencies_are_caught_elsewhere() {
-        caught("src/node.rs", "//! X.\nuse sled::Db;\n", "sled may be named only in");
+        caught("src/node/mod.rs", "//! X.\nuse sled::Db;\n", "sled may be named only in");
         caught("storage/src/log.rs", "//! X.\nfn a(b: openraft::Vote) {}\n", "openraft may be named only in");
-        caught("src/router.rs", "//! X.\nuse axum::Router;\n", "axum may be named only in");
+        caught("src/router/mod.rs", "//! X.\nuse axum::Router;\n", "axum may be named only in");
         caught("src/admission/gate.rs", "//! X.\nuse governor::Quota;\n", "governor may be named only in");
         caught("src/exchange/a.rs", "//! X.\nuse http::HeaderMap;\n", "src/exchange must not name http");
         caught("src/transport/a.rs", "//! X.\nuse crate::mcp::{Era, parse};\n", "must not parse messages");
@@ -276,7 +276,7 @@ mod samples {
         fine("src/admin/health.rs", "//! X.\nuse axum::Router;\n");
         fine("raft/src/types.rs", "//! X.\nuse openraft::Vote;\n");
         fine("tests/e2e/client.rs", "//! X.\nuse axum::Router;\n");
-        fine("src/clock.rs", "//! X.\nfn a(sled: u8) { b(sled) }\n");
+        fine("src/util/clock.rs", "//! X.\nfn a(sled: u8) { b(sled) }\n");
     }
 
     #[test]
@@ -298,7 +298,7 @@ mod samples {
         caught("src/session/id.rs", "//! X.\nuse crate::admission::Gate;\n", "same row");
         caught("src/router/merge.rs", "//! X.\nfn a() { crate::transport::b(); }\n", "layer");
         caught("src/gadget.rs", "//! X.\n", "not in the layer table");
-        caught("src/node.rs", "//! X.\nuse crate::gadget::A;\n", "not in the layer table");
+        caught("src/node/mod.rs", "//! X.\nuse crate::gadget::A;\n", "not in the layer table");
         fine("src/session/id.rs", "//! X.\nuse crate::mcp::Era;\nuse crate::session::table::Table;\n");
         fine("src/mcp/parse.rs", "//! X.\n#[cfg(test)]\nmod tests {\n    use crate::router::Route;\n}\n");
         fine("src/main.rs", "//! X.\nuse erlmcp::cli::Cli;\n");

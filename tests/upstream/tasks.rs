@@ -3,9 +3,9 @@
 use std::net::SocketAddr;
 use std::sync::Arc;
 
+use erlmcp::admission::drain::DrainState;
 use erlmcp::admission::{Gate, SharedBudget};
 use erlmcp::config::ServiceConfig;
-use erlmcp::drain::DrainState;
 use erlmcp::exchange::{Exchange, ExchangeOptions, LISTENERS_MAX};
 use erlmcp::mcp::{Era, raw};
 use erlmcp::monitor::Recorder;

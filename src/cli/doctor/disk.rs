@@ -7,10 +7,9 @@ use std::fs::{self, File, OpenOptions};
 use std::io::Write as _;
 use std::path::{Path, PathBuf};
 
-use crate::clock;
-use crate::config::Config;
-
 use super::Finding;
+use crate::config::Config;
+use crate::util::clock;
 
 /// Writes in one measurement: enough for a median, little enough for a slow disk.
 const WRITES: usize = 20;

@@ -5,11 +5,10 @@
 use std::fs;
 use std::thread::available_parallelism;
 
-use crate::config::{Config, FilesPlan, Sections};
-use crate::memory::Memory;
-
-use super::super::files::OpenFiles;
 use super::Finding;
+use crate::config::{Config, FilesPlan, Sections};
+use crate::util::memory::Memory;
+use crate::util::open_files::OpenFiles;
 
 /// Less memory than this does not hold the store's cache and a few thousand clients.
 const MEMORY_BYTES_MIN: u64 = 512 * 1024 * 1024;

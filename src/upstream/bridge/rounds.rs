@@ -4,19 +4,18 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use erlmcp_peer::random;
 use futures_util::future::try_join_all;
 use serde_json::json;
 
+use super::to_modern;
 use crate::mcp::{
     Caller, Id, Meta, Method, RawJson, RawObject, Request, Responder, RpcError, ServerRequestError,
     input_required, raw,
 };
-use crate::random;
 use crate::upstream::client::{McpClient, error_of, may_ask};
 use crate::upstream::failure::Failure;
 use crate::upstream::permits::RequestPermit;
-
-use super::to_modern;
 
 /// Calls with questions for one request of a client. Modern clients stop there too.
 const ROUNDS_MAX: usize = 10;

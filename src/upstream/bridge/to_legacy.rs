@@ -4,19 +4,18 @@
 //! share, or a session for one call where each session has a process of its own.
 
 use bytes::Bytes;
+use erlmcp_peer::random;
 use http::StatusCode;
 use serde_json::json;
 use tokio_util::sync::CancellationToken;
 
+use super::with_params;
 use crate::mcp::{
     Caller, Era, INPUT_REQUIRED, LEGACY_LATEST, LogLevel, META_PREFIX, Method, RawJson, RawObject, Request,
     RpcError, SessionPort, code, raw,
 };
-use crate::random;
 use crate::upstream::catalog::CatalogStore;
 use crate::upstream::failure::Failure;
-
-use super::with_params;
 
 /// The request without what a session has told the upstream already.
 pub(super) fn request(request: &Request) -> Request {

@@ -19,10 +19,10 @@ use crate::mcp::{
     encode_call, raw,
 };
 use crate::telemetry::metrics::OTHER;
-use crate::timer::Deadline;
 use crate::upstream::failure::Failure;
 use crate::upstream::permits::RequestPermit;
 use crate::upstream::transport::{Incoming, IncomingStream};
+use crate::util::timer::Deadline;
 
 /// Longest wait for progress after the answer, if the upstream reports it on another stream.
 const LAST_PROGRESS: Duration = Duration::from_millis(10);

@@ -7,7 +7,8 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 
 use super::forwarder::Inbound;
 use crate::mcp::RawJson;
-use crate::queue::{self, QueueReceiver, QueueSender};
+use crate::util::queue;
+use crate::util::queue::{QueueReceiver, QueueSender};
 
 /// Messages that may wait for one running request.
 const INBOX_MAX: usize = 1_024;

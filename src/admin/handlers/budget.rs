@@ -1,0 +1,91 @@
+//! `/cluster/budget`: the budgets of the cluster, and the operator's order that sets one.
+
+use std::sync::Arc;
+
+use axum::Json;
+use axum::extract::State;
+use axum::http::StatusCode;
+use erlmcp_ledger::{Budget, CLUSTER_BUDGET, Command, Ledger, Tenant, WHOLE};
+
+use super::nodes;
+use super::nodes::{AdminRefusal, AdminReply, Order};
+use super::quota;
+use crate::admin::routes::Admin;
+use crate::api::{BudgetEntry, BudgetNode, BudgetReport, Rate, SetBudget, UPSTREAM_BUDGET, WithNodes};
+use crate::telemetry::metrics::Group;
+
+/// `GET /cluster/budget`.
+pub(crate) async fn show(State(admin): State<Arc<Admin>>) -> Json<WithNodes<BudgetReport>> {
+    let ledger = admin.source.replica.view().ledger.clone();
+    admin.source.nodes().beside(report(&admin, &ledger), &[Group::Messages])
+}
+
+fn report(admin: &Admin, ledger: &Ledger) -> BudgetReport {
+    let upstreams = admin.source.upstreams.health();
+    let is_configured = |name: &Tenant| {
+        name.as_str() == CLUSTER_BUDGET
+            || upstreams.iter().any(|upstream| of_upstream(name) == Some(&upstream.name))
+    };
+    let entry = |(name, budget): (Tenant, Budget)| {
+        let parts = ledger.shares().iter();
+        let parts = parts.filter_map(|(node, share)| Some((*node, share.budgets.get(&name)?)));
+        let nodes: Vec<_> = parts
+            .map(|(node, part)| BudgetNode {
+                node,
+                percent: part.held.rate / (WHOLE / 100),
+                used_10s: part.used,
+            })
+            .collect();
+        BudgetEntry {
+            name: name.to_string(),
+            rate: Rate { count: budget.messages_per_second, per_s: budget.per_s },
+            burst: budget.burst,
+            configured: is_configured(&name),
+            used_10s: nodes.iter().map(|node| u64::from(node.used_10s)).sum(),
+            nodes,
+        }
+    };
+    BudgetReport { budgets: ledger.budgets().into_iter().map(entry).collect() }
+}
+
+/// The upstream that a budget is of.
+fn of_upstream(name: &Tenant) -> Option<&str> {
+    name.as_str().strip_prefix(UPSTREAM_BUDGET).filter(|upstream| !upstream.is_empty())
+}
+
+/// `POST /cluster/budget {"name":"upstream:NAME","rate":"5000/h","burst":N}`; without `rate` it is removed.
+/// The name `cluster` is of all messages of clients.
+pub(crate) async fn set(
+    State(admin): State<Arc<Admin>>,
+    Order(order, from): Order<SetBudget>,
+) -> AdminReply<BudgetReport> {
+    let budget = order.rate.map(|rate| {
+        let usual = Budget::new(rate.count, rate.per_s);
+        Budget { burst: order.burst.unwrap_or(usual.burst), ..usual }
+    });
+    let command = match order.name.parse::<Tenant>() {
+        Ok(name) if name.as_str() == CLUSTER_BUDGET => {
+            Command::SetBudget { tenant: None, budget: Some(budget.unwrap_or_default()) }
+        }
+        Ok(name) if of_upstream(&name).is_some() => Command::SetBudget { tenant: Some(name), budget },
+        _ => {
+            let why = format!(
+                "{:?} is not a budget; it is \"cluster\", or \"upstream:\" and the name of an upstream",
+                order.name
+            );
+            return Err(AdminRefusal(StatusCode::BAD_REQUEST, why));
+        }
+    };
+    let replica = &admin.source.replica;
+    let done = quota::put(replica, command).await;
+    tracing::info!(
+        name = order.name,
+        rate = order.rate.map(tracing::field::display),
+        done = done.is_ok(),
+        from,
+        "operator changed a budget"
+    );
+    let index = done.map_err(|error| nodes::refusal(&admin.source, &error))?;
+    let ledger = quota::wait_applied(&admin.source, index, "budget show").await?;
+    Ok(Json(report(&admin, &ledger)))
+}

@@ -1,0 +1,194 @@
+//! `/cluster/quota`: the report on the connection limit, and the operator's order that sets it.
+//!
+//! Any node takes the order and puts it to the ledger; its answer is read from the ledger in which the order
+//! is applied. Never touches a connection: nodes follow the ledger by themselves.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use axum::Json;
+use axum::extract::State;
+use axum::http::StatusCode;
+use erlmcp_ledger::{Command, Ledger, Limits};
+use erlmcp_raft::{AdminError, ReplicaHandle};
+
+use super::nodes;
+use super::nodes::{AdminRefusal, AdminReply, Order};
+use crate::admin::quota;
+use crate::admin::routes::Admin;
+use crate::admin::state::NodeState;
+use crate::api::{QuotaChange, QuotaReport, SetQuota, WithNodes};
+use crate::telemetry::metrics::Group;
+
+/// The longest wait for each command, and then for this node to apply it: three of them are within the time
+/// that the command line waits for an action.
+const STEP_TIME: Duration = Duration::from_secs(5);
+
+/// `GET /cluster/quota`.
+pub(crate) async fn show(State(admin): State<Arc<Admin>>) -> Json<WithNodes<QuotaReport>> {
+    let replica = &admin.source.replica;
+    let view = replica.view();
+    let here = quota::report(&view.ledger, &replica.renewed_ago_ms());
+    // The report has its own list of nodes.
+    Json(WithNodes { here, cluster: admin.source.nodes().sums(&[Group::Connections]), nodes: None })
+}
+
+/// `POST /cluster/quota {"connections":N,"lease_ms":MS,"guaranteed_percent":P}`, at least one of them.
+pub(crate) async fn set(
+    State(admin): State<Arc<Admin>>,
+    Order(order, from): Order<SetQuota>,
+) -> AdminReply<QuotaChange> {
+    let replica = &admin.source.replica;
+    let before = replica.view().ledger.limits().clone();
+    let wanted = wanted(&before, &order).map_err(|why| AdminRefusal(StatusCode::BAD_REQUEST, why))?;
+    let done = carry_out(&admin.source, &order, &wanted).await;
+    tracing::info!(
+        connections = order.connections,
+        lease_ms = order.lease_ms,
+        guaranteed_percent = order.guaranteed_percent,
+        done = done.is_ok(),
+        from,
+        "operator changed the connection limit"
+    );
+    done.map(|ledger| Json(change(&before, &ledger)))
+}
+
+/// The new limits, or the error in the order with the value and its range.
+fn wanted(known: &Limits, order: &SetQuota) -> Result<Limits, String> {
+    if *order == SetQuota::default() {
+        return Err("nothing to set: give connections, lease_ms or guaranteed_percent".to_owned());
+    }
+    // A number beyond 32 bits is as much out of range as the largest of them.
+    let mut limits = known.clone();
+    let mut change = |value: Option<u64>, set: fn(&mut Limits, u32)| {
+        let Some(value) = value else { return Ok(()) };
+        set(&mut limits, u32::try_from(value).unwrap_or(u32::MAX));
+        limits.problem().map_or(Ok(()), |problem| Err(format!("{problem}; {value} is not")))
+    };
+    change(order.connections, |limits, connections| limits.connections = connections)?;
+    change(order.lease_ms, |limits, ms| limits.lease_ms = Some(ms))?;
+    change(order.guaranteed_percent, |limits, percent| limits.guaranteed_percent = percent)?;
+    Ok(limits)
+}
+
+/// Proposes the order to the ledger, and returns the ledger once this node has applied it.
+async fn carry_out(
+    source: &NodeState,
+    order: &SetQuota,
+    wanted: &Limits,
+) -> Result<Arc<Ledger>, AdminRefusal> {
+    let limit = Command::SetLimit { tenant: None, connections: Some(wanted.connections) };
+    let lease = Command::SetLease {
+        lease_ms: wanted.lease_ms,
+        drift_ppm: wanted.drift_ppm,
+        margin_ms: wanted.margin_ms,
+    };
+    let guaranteed = Command::SetGuaranteed { percent: wanted.guaranteed_percent };
+    let commands = [
+        order.connections.map(|_| limit),
+        order.lease_ms.map(|_| lease),
+        order.guaranteed_percent.map(|_| guaranteed),
+    ];
+    let mut index = 0;
+    for command in commands.into_iter().flatten() {
+        let name = command.name();
+        index = match put(&source.replica, command).await {
+            Ok(written) => written,
+            Err(error) if index == 0 => return Err(nodes::refusal(source, &error)),
+            Err(error) => {
+                let why = format!("only a part was changed, and {name} failed: {error}");
+                return Err(nodes::unavailable(source, &why));
+            }
+        };
+    }
+    wait_applied(source, index, "quota show").await
+}
+
+/// The ledger once this node has applied the entry `index`. `command` shows it later.
+///
+/// # Errors
+/// The answer for an operator if that takes too long.
+pub(crate) async fn wait_applied(
+    source: &NodeState,
+    index: u64,
+    command: &str,
+) -> Result<Arc<Ledger>, AdminRefusal> {
+    let mut views = source.replica.views();
+    let applied = views.wait_for(|view| view.applied >= index);
+    match tokio::time::timeout(STEP_TIME, applied).await {
+        Ok(Ok(view)) => Ok(view.ledger.clone()),
+        Ok(Err(_)) | Err(_) => {
+            let why = format!(
+                "the change was made (log entry {index}), but this node has not applied it within {} ms; \
+                 check with: erlmcp-node {command}",
+                STEP_TIME.as_millis()
+            );
+            Err(nodes::unavailable(source, &why))
+        }
+    }
+}
+
+/// Puts one command to the ledger and returns its log index.
+pub(crate) async fn put(replica: &ReplicaHandle, command: Command) -> Result<u64, AdminError> {
+    let written = replica.propose_within(command, STEP_TIME).await?;
+    written.receipt.into_result()?;
+    Ok(written.index)
+}
+
+/// The resulting change, with notices about its effects.
+fn change(before: &Limits, ledger: &Ledger) -> QuotaChange {
+    let (now, granted, in_use) = (ledger.limits(), ledger.granted(), quota::in_use(ledger));
+    let mut notices = Vec::new();
+    if ledger.is_over() || in_use > now.connections.into() {
+        notices.push(format!(
+            "{in_use} connections are open and {granted} are reserved by nodes, more than the new limit of \
+             {}. None is closed; the limit takes effect as connections end",
+            now.connections
+        ));
+    }
+    QuotaChange {
+        connections_before: Some(before.connections.into()),
+        connections: Some(now.connections.into()),
+        lease_ms_before: Some(before.lease_ms.into()),
+        lease_ms: Some(now.lease_ms.into()),
+        guaranteed_percent_before: Some(before.guaranteed_percent.into()),
+        guaranteed_percent: Some(now.guaranteed_percent.into()),
+        granted: Some(granted),
+        in_use: Some(in_use),
+        notices,
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn problem(order: &str) -> String {
+        wanted(&Limits::default(), &serde_json::from_str(order).unwrap()).unwrap_err()
+    }
+
+    #[test]
+    fn an_order_changes_what_it_names_and_keeps_the_rest() {
+        let known = Limits { drift_ppm: 7, margin_ms: 8, ..Limits::default() };
+        let of = |order: &str| wanted(&known, &serde_json::from_str(order).unwrap()).unwrap();
+        assert_eq!(of(r#"{"connections":5}"#), Limits { connections: 5, ..known.clone() });
+        assert_eq!(of(r#"{"lease_ms":3000}"#), Limits { lease_ms: Some(3000), ..known.clone() });
+        assert_eq!(of(r#"{"guaranteed_percent":0}"#), Limits { guaranteed_percent: 0, ..known.clone() });
+        for edge in [1, 1_000_000_000] {
+            assert_eq!(of(&format!(r#"{{"connections":{edge}}}"#)).connections, edge);
+        }
+    }
+
+    #[test]
+    fn a_value_out_of_range_is_named_with_the_range() {
+        for value in [0, 1_000_000_001, u64::MAX] {
+            let wanted = format!("connections must be between 1 and 1000000000; {value} is not");
+            assert_eq!(problem(&format!(r#"{{"connections":{value}}}"#)), wanted);
+        }
+        let lease = problem(r#"{"connections":5,"lease_ms":2999}"#);
+        assert_eq!(lease, "lease_ms must be between 3000 and 3600000; 2999 is not");
+        let percent = problem(r#"{"guaranteed_percent":6401}"#);
+        assert_eq!(percent, "guaranteed_percent must be between 0 and 6400; 6401 is not");
+        assert!(problem("{}").contains("nothing to set"));
+    }
+}

@@ -1,0 +1,22 @@
+//! Routes for operators and their tools: health, the cluster as this node knows it, and actions.
+//!
+//! Reading is open to every client that reaches the port; actions need the admin token.
+
+mod handlers;
+mod health;
+mod measure;
+mod nodes;
+mod quota;
+mod routes;
+mod socket;
+mod state;
+mod token;
+mod tools;
+
+pub(crate) use health::is_draining;
+pub use health::{NotReady, Readiness};
+pub use routes::{Admin, AdminRoutes, Reload};
+pub use socket::{for_owner, open_socket, socket_path};
+pub use state::NodeState;
+pub use token::{AdminToken, TOKEN_BYTES_MIN, TokenError};
+pub use tools::NodeTools;

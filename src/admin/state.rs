@@ -1,0 +1,335 @@
+//! The cluster as this node sees it: the data of `/cluster/status` and its parts.
+//!
+//! Local, applied state without a consensus round: `applied`, `leader` and `lag` show how current it is.
+
+use std::sync::{Arc, OnceLock};
+
+use erlmcp_quota::{Readiness as ShareReadiness, grace_ms};
+use erlmcp_raft::{PeerStatus, ReplicaHandle, ReplicaStatus, Role, View};
+use parking_lot::Mutex;
+
+use super::health::{NotReady, Readiness, is_draining};
+use super::nodes::Nodes;
+use crate::admission::Gate;
+use crate::api::{
+    ClusterPart, Connections, Health, Latency, Member, NodePart, Quota, Serving, Standing, State, Status,
+    Throughput, Upstream,
+};
+use crate::monitor::{ClusterFigures, Contact, FiguresMessage, Heard, Recorder};
+use crate::telemetry::Collector;
+use crate::telemetry::metrics::{Figure, Group, History, Report, TOOL_ERROR};
+use crate::upstream::Upstreams;
+use crate::util::clock;
+
+/// Figures of the cluster and of each node in the status. Those of tools and upstreams would be too many.
+const IN_STATUS: &[Group] =
+    &[Group::Messages, Group::Latency, Group::Connections, Group::Cluster, Group::Store, Group::Process];
+
+/// Everything that a status is made from.
+pub struct NodeState {
+    /// This node's part in the group.
+    pub replica: ReplicaHandle,
+    /// Counters of this node.
+    pub recorder: Arc<Recorder>,
+    /// Figures of the other nodes.
+    pub cluster: ClusterFigures,
+    /// Former figures of this node, kept by [`NodeState::sample`].
+    pub history: Mutex<History>,
+    /// The first term that this node knew.
+    pub first_term: OnceLock<u64>,
+    /// Whether the node is ready for new clients.
+    pub readiness: Readiness,
+    /// The name that the configuration gives the cluster.
+    pub cluster_name: String,
+    /// Address at which clients reach this node.
+    pub http_address: String,
+    /// Address at which members reach this node.
+    pub peer_address: String,
+    /// Admission of connections, and this node's share of the limit.
+    pub gate: Gate,
+    /// Calendar time of the start, in milliseconds since 1970.
+    pub started_unix_ms: u64,
+    /// Monotonic time of the start, in milliseconds.
+    pub started_ms: u64,
+    /// The servers behind this node.
+    pub upstreams: Arc<Upstreams>,
+    /// A line for each node with other upstreams than this one.
+    pub differences: Box<dyn Fn() -> Vec<String> + Send + Sync>,
+    /// Longest wait for the first start of the upstreams, in milliseconds.
+    pub upstreams_wait_ms: u64,
+}
+
+impl NodeState {
+    /// Keeps the figures for the rates; once a second.
+    pub fn sample(&self) {
+        self.history.lock().sample(self.recorder.figures(), clock::monotonic_ms());
+    }
+
+    /// The reasons why new clients should use another node; empty means ready. Health checks need only this.
+    #[must_use]
+    pub fn not_ready_because(&self) -> Vec<NotReady> {
+        self.reasons(&self.replica.status(), &self.replica.view())
+    }
+
+    pub(super) fn reasons(&self, replica: &ReplicaStatus, view: &View) -> Vec<NotReady> {
+        let share = self.gate.readiness();
+        let mut reasons = self.readiness.reasons(replica, view, share == ShareReadiness::Ready);
+        if clock::monotonic_ms() - self.started_ms < self.upstreams_wait_ms {
+            let untried = self.upstreams.untried();
+            if !untried.is_empty() {
+                reasons.push(NotReady::Upstreams(untried));
+            }
+        }
+        // For a node that is not a member yet, the first reason is enough.
+        match share {
+            ShareReadiness::NoShare if reasons.is_empty() => {
+                reasons.push(NotReady::NoShare(self.share_free_in_ms(replica.node, view)));
+            }
+            ShareReadiness::Unrenewed => reasons.push(NotReady::Unrenewed),
+            ShareReadiness::Replaced => reasons.push(NotReady::Replaced),
+            _ => {}
+        }
+        reasons
+    }
+
+    /// Milliseconds until the share on record for `node` ends, if it holds connections.
+    fn share_free_in_ms(&self, node: u64, view: &View) -> Option<u64> {
+        let share = view.ledger.shares().get(&node).filter(|share| share.granted.connections > 0)?;
+        let ago_ms = self.replica.renewed_ago_ms().get(&node).copied()?;
+        grace_ms(view.ledger.limits(), share.lease_ms).map(|grace_ms| grace_ms.saturating_sub(ago_ms))
+    }
+
+    /// Sends all figures to a collector.
+    pub async fn send_metrics(&self, collector: &Collector) {
+        let figures = self.measured(&self.replica.status());
+        collector.send_metrics(figures, self.started_unix_ms, clock::unix_ms()).await;
+    }
+
+    /// All figures of this node now.
+    pub(super) fn report(&self, replica: &ReplicaStatus) -> Report {
+        let (figures, now_ms) = (self.measured(replica), clock::monotonic_ms());
+        self.history.lock().report(figures, now_ms, self.started_unix_ms)
+    }
+
+    /// The message for the other nodes.
+    #[must_use]
+    pub fn figures_message(&self) -> FiguresMessage {
+        let replica = self.replica.status();
+        let is_leader = replica.role == Role::Leader;
+        let contact = |peer: &PeerStatus| {
+            let PeerStatus { healthy, lag, last_contact_ms, .. } = *peer;
+            (peer.id, Contact { healthy, lag, last_contact_ms })
+        };
+        let contacts = replica.peers.iter().filter(|_| is_leader).map(contact).collect();
+        FiguresMessage { report: self.report(&replica), contacts, problems: replica.problems }
+    }
+
+    /// Problems of disks and links of all nodes, by their newest messages.
+    pub(super) fn problems(&self, replica: &ReplicaStatus) -> Vec<String> {
+        let line = |node: u64, problem: &String| format!("node {node}: {problem}");
+        let now_ms = clock::monotonic_ms();
+        let mut problems: Vec<String> =
+            replica.problems.iter().map(|problem| line(replica.node, problem)).collect();
+        for peer in &replica.peers {
+            let Heard { message: Some(message), is_gone: false, .. } = self.cluster.heard(peer.id, now_ms)
+            else {
+                continue;
+            };
+            problems.extend(message.problems.iter().map(|problem| line(peer.id, problem)));
+        }
+        problems
+    }
+
+    /// The members and their figures now.
+    pub(super) fn nodes(&self) -> Nodes {
+        Nodes::now(self, &self.replica.status())
+    }
+
+    /// The status now.
+    #[must_use]
+    pub fn status(&self) -> Status {
+        self.status_and_nodes().0
+    }
+
+    /// The status now, and the members from which its sums were made.
+    pub(super) fn status_and_nodes(&self) -> (Status, Nodes) {
+        let replica = self.replica.status();
+        let view = self.replica.view();
+        let reasons = self.reasons(&replica, &view);
+        let not_ready_because: Vec<String> = reasons.iter().map(ToString::to_string).collect();
+        let nodes = Nodes::now(self, &replica);
+        let members = nodes.members();
+        let problems = self.problems(&replica);
+        let total = |figure| Some(self.recorder.figures().total(figure));
+        let (limits, gate) = (view.ledger.limits(), self.gate.in_numbers());
+        let status = Status {
+            cluster: ClusterPart {
+                id: replica.cluster_id.clone(),
+                name: self.cluster_name.clone(),
+                formation: replica.formation.text.clone(),
+                health: health(&replica, &members, &problems),
+                sums: nodes.sums(IN_STATUS),
+            },
+            node: NodePart {
+                id: replica.node,
+                role: replica.role.into(),
+                ready: not_ready_because.is_empty(),
+                version: env!("CARGO_PKG_VERSION").to_owned(),
+                uptime_s: (clock::monotonic_ms() - self.started_ms) / 1000,
+                started_at_unix_ms: self.started_unix_ms,
+                not_ready_because: not_ready_because.clone(),
+            },
+            leader: leader(&replica),
+            term: replica.term,
+            applied: Some(replica.applied),
+            share_entries: Some(replica.share_entries),
+            committed: Some(replica.committed),
+            last_log: Some(replica.last_log),
+            lag: Some(replica.lag),
+            majority_contact_ms: replica.majority_contact_ms,
+            members,
+            nodes: nodes.each(IN_STATUS),
+            connections: Connections {
+                here: total(Figure::ConnectionsOpen),
+                limit_here: Some(gate.share.into()),
+                kept_here: Some(gate.kept.into()),
+                share_ends_in_ms: gate.ends_in_ms,
+                cluster_limit: Some(limits.connections.into()),
+                total_here: total(Figure::ConnectionsAccepted),
+                refused_here: self.recorder.figures().by_label(Figure::ConnectionsRefused),
+            },
+            serving: Serving {
+                sessions: total(Figure::SessionsOpen),
+                sessions_displaced: total(Figure::SessionsDisplaced),
+                calls: total(Figure::CallsRunning),
+                refused: self.recorder.figures().by_label(Figure::MessagesRefused),
+            },
+            throughput: self.throughput(),
+            latency: self.latency(),
+            quota: Quota { connections: Some(limits.connections.into()) },
+            store: Some(replica.store.clone()),
+            peer_port: Some(replica.turned_away),
+            problems,
+            differences: (self.differences)(),
+            upstreams: self
+                .upstreams
+                .health()
+                .into_iter()
+                .map(|one| nodes.complete(Upstream { cause: None, ..one }))
+                .collect(),
+            health: if not_ready_because.is_empty() { "ok".to_owned() } else { not_ready_because.join("; ") },
+        };
+        (status, nodes)
+    }
+
+    /// Time to answer a request since the start, for all methods together.
+    fn latency(&self) -> Latency {
+        Latency::of(&self.recorder.figures().durations(Figure::RequestDuration).values().sum())
+    }
+
+    fn throughput(&self) -> Throughput {
+        let figures = self.recorder.figures();
+        let (received, sent) = (figures.total(Figure::MessagesReceived), figures.total(Figure::MessagesSent));
+        // Results of tools with isError are no errors of the protocol.
+        let by_code =
+            figures.by_label(Figure::RequestsFailed).into_iter().filter(|(code, _)| code != TOOL_ERROR);
+        let history = self.history.lock();
+        Throughput {
+            messages_total: Some(received + sent),
+            messages_in: Some(received),
+            messages_out: Some(sent),
+            faults: Some(by_code.map(|(_, count)| count).sum()),
+            messages_per_second_1s: Some(history.messages_per_second(1)),
+            messages_per_second_10s: Some(history.messages_per_second(10)),
+            messages_per_second_1m: Some(history.messages_per_second(60)),
+        }
+    }
+
+    pub(super) fn members(&self, replica: &ReplicaStatus) -> Vec<Member> {
+        let draining = is_draining(&self.replica.view(), replica.node);
+        let own = Member {
+            id: replica.node,
+            role: Standing::of(replica.voters.contains(&replica.node)),
+            state: own_state(replica.role, draining),
+            draining,
+            peer: Some(self.peer_address.clone()),
+            http: Some(self.http_address.clone()),
+            healthy: Some(replica.store.healthy),
+            lag: Some(replica.lag),
+            last_contact_ms: Some(0),
+        };
+        let leader = leader(replica);
+        let now_ms = clock::monotonic_ms();
+        let of_leader = leader.map(|leader| self.cluster.heard(leader, now_ms));
+        let peers = replica.peers.iter().map(|peer| {
+            let heard = self.cluster.heard(peer.id, now_ms);
+            peer_member(&completed(peer, &heard, of_leader.as_ref()), leader, heard.is_gone)
+        });
+        let mut members: Vec<Member> = peers.chain([own]).collect();
+        members.sort_by_key(|member| member.id);
+        members
+    }
+}
+
+/// The leader; without a majority the last known one leads no longer.
+fn leader(replica: &ReplicaStatus) -> Option<u64> {
+    replica.leader.filter(|_| replica.quorum_ok)
+}
+
+fn own_state(role: Role, draining: bool) -> State {
+    match role {
+        Role::Leader => State::Leader,
+        _ if draining => State::Draining,
+        role => role.into(),
+    }
+}
+
+/// `peer` with what only the leader knows, by its last message, or by that of the peer itself.
+fn completed(peer: &PeerStatus, heard: &Heard, of_leader: Option<&Heard>) -> PeerStatus {
+    let of_leader = of_leader.filter(|heard| !heard.is_gone);
+    let contact = of_leader.and_then(|heard| heard.message.as_ref()?.contacts.get(&peer.id).copied());
+    let Contact { healthy, lag, .. } = contact.unwrap_or_default();
+    let own_lag = || heard.message.as_ref().map(|message| message.report.total(Figure::RaftLag));
+    PeerStatus {
+        healthy: peer.healthy.or(healthy),
+        lag: peer.lag.or(lag).or_else(own_lag),
+        last_contact_ms: peer.last_contact_ms.or_else(|| heard.message.as_ref().map(|_| heard.silent_ms)),
+        ..peer.clone()
+    }
+}
+
+fn peer_member(peer: &PeerStatus, leader: Option<u64>, is_gone: bool) -> Member {
+    let state = match peer {
+        // A node of an older version sends no figures.
+        _ if is_gone && peer.healthy != Some(true) => State::Gone,
+        _ if leader == Some(peer.id) => State::Leader,
+        _ if peer.healthy == Some(false) => State::Unreachable,
+        // Without a leader, a node has contact with voting nodes only.
+        _ if leader.is_none() && peer.healthy.is_none() => State::Unknown,
+        _ if peer.draining => State::Draining,
+        _ if peer.voter => State::Follower,
+        _ => State::Learner,
+    };
+    Member {
+        id: peer.id,
+        role: Standing::of(peer.voter),
+        state,
+        draining: peer.draining,
+        peer: Some(peer.peer_address.clone()),
+        http: Some(peer.http_address.clone()),
+        healthy: peer.healthy,
+        lag: peer.lag,
+        last_contact_ms: peer.last_contact_ms,
+    }
+}
+
+fn health(replica: &ReplicaStatus, members: &[Member], problems: &[String]) -> Health {
+    let is_silent = |member: &Member| matches!(member.state, State::Gone | State::Unreachable);
+    if !replica.quorum_ok {
+        Health::NoQuorum
+    } else if members.iter().any(is_silent) || !replica.formation.complete || !problems.is_empty() {
+        Health::Degraded
+    } else {
+        Health::Ok
+    }
+}

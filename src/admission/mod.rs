@@ -1,0 +1,12 @@
+//! Admission: which connections and messages this node lets in. It spends the node's share of the cluster's
+//! limit, and never waits.
+
+mod budgets;
+pub mod drain;
+mod gate;
+mod offenders;
+mod rate;
+
+pub use budgets::SharedBudget;
+pub use gate::{Gate, Slot, Turn, Use};
+pub use rate::{AcceptRate, ClientRates, TooFast, TurnedAway};

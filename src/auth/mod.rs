@@ -1,0 +1,4 @@
+//! Who sends a request, and whether it may reach this node: the client's address and the host check.
+
+pub mod client_address;
+pub mod host_check;

@@ -1,0 +1,29 @@
+//! The command line of `erlmcp-node`.
+//!
+//! Commands return their text and `run` prints it: only this folder writes to standard output. Commands that
+//! ask a running node use HTTP like any client; none of them opens a store.
+
+mod admin;
+mod args;
+mod ask;
+mod budget;
+mod doctor;
+mod ensure;
+mod error;
+mod first_process;
+mod http;
+mod init;
+mod limits;
+mod paint;
+mod private;
+mod quota;
+mod run;
+mod settings;
+mod show;
+mod start;
+mod status;
+mod upstreams;
+
+pub use error::CliError;
+pub use first_process::{is_first_process, run_as_child};
+pub use run::{fail, run};

@@ -1,0 +1,8 @@
+//! Tasks that connect this node to its cluster: its share of the quota, drain, and the exchange of metrics.
+
+pub(crate) mod config_drift;
+pub(crate) mod drain;
+pub(crate) mod leader_log;
+pub(crate) mod metrics_sync;
+pub mod quota;
+pub(crate) mod relay_routes;

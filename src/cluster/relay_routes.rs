@@ -1,0 +1,57 @@
+//! Calls that wait on this node while their clients answer at another one.
+
+use std::sync::{Arc, OnceLock};
+use std::time::Duration;
+
+use erlmcp_peer::{ClusterSecret, PeerRoutes, to_body};
+use erlmcp_raft::ReplicaHandle;
+use tokio::runtime::Handle;
+use tokio_util::task::AbortOnDropHandle;
+
+use crate::config::Http;
+use crate::exchange::Exchange;
+use crate::mcp::RequestStates;
+use crate::relay::{self, Relay, RelayedAnswer};
+
+/// Bytes of a request beside those that the client has sent.
+const REST_BYTES: usize = 4096;
+
+/// The calls that wait on this node; a clone is the same.
+#[derive(Clone)]
+pub(crate) struct WaitingCalls {
+    /// Names them.
+    pub(crate) states: RequestStates,
+    exchange: Arc<OnceLock<Arc<Exchange>>>,
+}
+
+impl WaitingCalls {
+    /// None yet, on the node with this id.
+    pub(crate) fn new(secret: &ClusterSecret, node_id: u64) -> WaitingCalls {
+        let states = RequestStates::new(&secret.derive("waiting calls"), node_id);
+        WaitingCalls { states, exchange: Arc::default() }
+    }
+
+    /// The way to those on other nodes.
+    pub(crate) fn relay(&self, replica: ReplicaHandle, http: &Http) -> Relay {
+        Relay::new(self.states.clone(), replica, Duration::from_millis(http.request_max_ms))
+    }
+
+    /// `routes` with the one on which answers to them arrive. They are served on the runtime of this call,
+    /// away from the threads of Raft.
+    pub(crate) fn routes(&self, routes: PeerRoutes, http: &Http) -> PeerRoutes {
+        let (state, bytes_max) =
+            ((self.exchange.clone(), Handle::current()), http.body_bytes_max + REST_BYTES);
+        routes.post(relay::PATH, bytes_max, &state, |(exchange, data), request| async move {
+            let lost = || RelayedAnswer { messages: Vec::new(), outcome: Err(RequestStates::refusal()) };
+            let Some(exchange) = exchange.get().cloned() else { return Ok(to_body(&lost())) };
+            // Given up if the other node gives up.
+            let serving = AbortOnDropHandle::new(data.spawn(exchange.answer_relayed(request.read()?)));
+            Ok(to_body(&serving.await.unwrap_or_else(|_| lost())))
+        })
+    }
+
+    /// Lets `exchange` serve them.
+    pub(crate) fn serve(&self, exchange: Arc<Exchange>) {
+        let _ = self.exchange.set(exchange);
+    }
+}

@@ -1,0 +1,55 @@
+//! The Model Context Protocol: messages, eras, errors, and the interfaces between transports and tools.
+//!
+//! Only the envelope of a message is parsed. All other members stay raw and are passed on unchanged.
+
+mod answer;
+mod caller;
+mod catalog;
+mod encode;
+mod entry;
+mod envelope;
+mod era;
+mod header_param;
+mod id;
+#[cfg(test)]
+mod message_tests;
+mod meta;
+mod method;
+mod provider;
+mod raw_json;
+mod raw_object;
+pub mod refusal;
+mod request_state;
+mod responder;
+mod rpc_error;
+mod scan;
+mod task;
+
+pub use answer::{
+    INPUT_REQUIRED, add_cache_meta, add_server_meta, input_required, is_tool_error, text_result,
+};
+pub use caller::{ANONYMOUS, Caller, ClientCapabilities, SessionPort};
+pub use catalog::{Catalog, Item, List, ListKind, ServerCapabilities};
+pub use encode::{
+    encode_call, encode_error, encode_error_without_id, encode_modern_result, encode_notification,
+    encode_request, encode_result, encode_result_parts, one_line,
+};
+pub use envelope::{Message, Notification, Request, Response, parse, split_batch};
+pub use era::{Era, LEGACY_LATEST, MODERN_LATEST, Version};
+pub use header_param::{HeaderParam, header_params};
+pub use id::{ID_BYTES_MAX, Id};
+pub use meta::{LogLevel, META_PREFIX, Meta};
+#[cfg(test)]
+pub use method::METHOD_NAMES;
+pub use method::{Method, NameHeader, Routing};
+pub use provider::{CallResult, Event, Names, Provider, Served, TASKS_EXTENSION, TaskName};
+pub use raw_json::{RawJson, raw};
+pub use raw_object::RawObject;
+pub use request_state::RequestStates;
+pub use responder::{
+    Disconnected, Held, Outbound, Outbox, Question, RESPONDER_MESSAGES_MAX, Responder, SERVER_REQUESTS_MAX,
+    ServerRequestError, ServerRequests,
+};
+pub use rpc_error::{RpcError, code};
+pub use scan::{DEPTH_MAX, MEMBERS_MAX};
+pub use task::{RELATED_TASK, created_task, is_new_task, may_name_task};

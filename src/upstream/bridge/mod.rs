@@ -1,0 +1,101 @@
+//! Bridge between the protocol eras: a client is served by an upstream that speaks only the other one.
+
+mod parked;
+mod rounds;
+mod task;
+mod to_legacy;
+mod to_modern;
+
+use std::sync::Arc;
+
+use super::catalog::CatalogStore;
+use super::client::McpClient;
+use super::failure::Failure;
+use super::permits::RequestPermit;
+use super::pool::sessions::SessionConnections;
+use crate::mcp::{Caller, Era, Meta, RawJson, RawObject, Request, Responder, SessionPort};
+
+pub(super) use parked::ParkedCalls;
+pub(super) use to_legacy::refusal;
+
+/// Features that do not work across the eras.
+pub(super) const MISSING: [&str; 1] = ["tasks"];
+
+/// A copy of `request` for the other era, with these `params`.
+fn with_params(request: &Request, params: RawObject) -> Request {
+    let (progress_token, span) = (request.meta.progress_token.clone(), request.meta.span.clone());
+    Request {
+        id: request.id.clone(),
+        method: request.method.clone(),
+        params,
+        meta: Meta { progress_token, span, ..Meta::default() },
+        param_headers: Vec::new(),
+    }
+}
+
+/// Serves a request of a client, in the era that the upstream speaks.
+///
+/// # Errors
+/// The error of the upstream, with the code that the client's revision defines for it, or the reason why
+/// there is no answer.
+pub(super) async fn call(
+    client: &Arc<McpClient>,
+    (catalogs, parked): (&CatalogStore, &Arc<ParkedCalls>),
+    request: &Request,
+    caller: &Caller,
+    responder: &Responder,
+    permit: RequestPermit,
+) -> Result<RawJson, Failure> {
+    if client.speaks(caller.era()) {
+        return client.call(request, caller, responder, permit).await;
+    }
+    match caller.era() {
+        Era::Modern => {
+            let (translated, as_legacy) = (to_legacy::request(request), to_legacy::caller(caller));
+            let (client, needs_task) = (client.clone(), to_legacy::needs_task(catalogs, request));
+            let work = async move |responder: Responder| {
+                if needs_task {
+                    Box::pin(task::run(&client, translated, &as_legacy, &responder, permit)).await
+                } else {
+                    client.call(&translated, &as_legacy, &responder, permit).await
+                }
+            };
+            Box::pin(parked.serve(request, caller, responder, work)).await
+        }
+        Era::Legacy => Box::pin(rounds::call(client, request, caller, responder, permit)).await,
+    }
+}
+
+/// Serves a request of a modern client in a legacy session of its own, which ends with it.
+///
+/// # Errors
+/// The errors of [`call`], and a refusal if the upstream has too many sessions already.
+pub(super) async fn call_in_own_session(
+    sessions: &Arc<SessionConnections>,
+    parked: &Arc<ParkedCalls>,
+    request: &Request,
+    caller: &Caller,
+    responder: &Responder,
+    permit: RequestPermit,
+) -> Result<RawJson, Failure> {
+    let session: Arc<dyn SessionPort> = Arc::new(to_legacy::SingleCall::new(caller));
+    let end = SessionEnd { sessions: sessions.clone(), session };
+    let (translated, as_legacy) = (to_legacy::request(request), to_legacy::caller(caller));
+    let work = async move |responder: Responder| {
+        let answer = end.sessions.call(&end.session, &translated, &as_legacy, &responder, permit).await;
+        answer.map_err(Failure::Refused)
+    };
+    parked.serve(request, caller, responder, work).await
+}
+
+/// Ends a session, also if its client gives the call up.
+struct SessionEnd {
+    sessions: Arc<SessionConnections>,
+    session: Arc<dyn SessionPort>,
+}
+
+impl Drop for SessionEnd {
+    fn drop(&mut self) {
+        self.sessions.session_ended(self.session.key());
+    }
+}

@@ -1,0 +1,5 @@
+//! Connections to one upstream: those that clients share, and those of single sessions.
+
+pub(super) mod connections;
+pub(super) mod sessions;
+pub(super) mod subscriptions;

@@ -1,0 +1,323 @@
+//! Connections that belong to one legacy session of a client each: sessions at a URL, and children where
+//! `instances = "session"`.
+//!
+//! It is opened with the first request of the session, with the parameters of the client's own session, and
+//! ended with it. Messages of the upstream there have only one possible receiver, so several requests may run
+//! at the same time.
+
+use std::pin::Pin;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+
+use parking_lot::Mutex;
+use tokio::sync::Semaphore;
+use tokio_util::sync::CancellationToken;
+
+use super::connections::Connections;
+use super::subscriptions::Subscriptions;
+use crate::mcp::{
+    Caller, Method, Notification, RawJson, RawObject, Request, Responder, RpcError, SessionPort,
+};
+use crate::upstream::client::McpClient;
+use crate::upstream::failure::Failure;
+use crate::upstream::health::backoff::{Backoff, jitter};
+use crate::upstream::permits::RequestPermit;
+use crate::upstream::session_slots::{InUse, SessionSlots, SlotContent, TakenSlot, in_turn};
+
+/// Children that are ended at the same time while the node serves, because an end costs CPU time too.
+const CHILD_ENDS_AT_ONCE: usize = 2;
+/// Sessions at a URL that are ended at the same time.
+const SESSION_ENDS_AT_ONCE: usize = 64;
+
+/// Connection of one session.
+pub(crate) struct SessionConnection {
+    attempts: tokio::sync::Mutex<StartAttempts>,
+    newest: Mutex<Option<Arc<McpClient>>>,
+    subscriptions: Arc<Subscriptions>,
+    ended: CancellationToken,
+}
+
+impl SlotContent for SessionConnection {
+    fn is_needed(&self) -> bool {
+        !self.subscriptions.is_empty() || self.now().is_some_and(|client| client.is_at_work())
+    }
+}
+
+impl SessionConnection {
+    fn now(&self) -> Option<Arc<McpClient>> {
+        self.newest.lock().clone().filter(|client| !client.closed().is_cancelled())
+    }
+}
+
+struct StartAttempts {
+    backoff: Backoff,
+    /// Pause after a failed start.
+    resting: Arc<AtomicBool>,
+    why: String,
+}
+
+/// Connections of all sessions at one upstream.
+pub(crate) struct SessionConnections {
+    connections: Arc<Connections>,
+    slots: SessionSlots<SessionConnection>,
+    /// Key of the configuration that bounds them.
+    key: &'static str,
+    ends: Arc<Semaphore>,
+}
+
+impl SessionConnections {
+    pub(crate) fn new(connections: Arc<Connections>) -> SessionConnections {
+        let gateway = &connections.state.options.gateway;
+        let (max, key, ends) = if connections.connector.starts_process() {
+            (gateway.children_max, "gateway.children_max", CHILD_ENDS_AT_ONCE)
+        } else {
+            (gateway.sessions_max, "gateway.sessions_max", SESSION_ENDS_AT_ONCE)
+        };
+        let slots = SessionSlots::new(max as usize, gateway.client_percent_max);
+        SessionConnections { connections, slots, key, ends: Arc::new(Semaphore::new(ends)) }
+    }
+
+    /// Number of sessions with a connection.
+    pub(crate) fn count(&self) -> usize {
+        self.slots.count()
+    }
+
+    /// Passes a notification on to the session's connection, if it has one now.
+    pub(crate) fn notify(&self, key: &str, notification: &Notification) {
+        if let Some(client) = self.slots.get(key).and_then(|slot| slot.now()) {
+            client.notify(notification);
+        }
+    }
+
+    /// Ends the session's connection, if there is one.
+    pub(crate) fn session_ended(&self, key: &str) {
+        if let Some(slot) = self.slots.remove(key) {
+            slot.ended.cancel();
+        }
+    }
+
+    /// Serves one request on the session's connection, which is opened if necessary.
+    pub(crate) async fn call(
+        self: &Arc<Self>,
+        session: &Arc<dyn SessionPort>,
+        request: &Request,
+        caller: &Caller,
+        responder: &Responder,
+        permit: RequestPermit,
+    ) -> Result<RawJson, RpcError> {
+        let (state, method) = (&self.connections.state, &request.method);
+        if *method == Method::SetLevel && self.slots.get(session.key()).and_then(|slot| slot.now()).is_none()
+        {
+            // A connection opened later begins with the level that the client's session has then.
+            return Ok(RawObject::new().to_raw());
+        }
+        let slot = Arc::new(self.slot(caller, session, method)?);
+        let uri = request.params.text("uri").filter(|_| *method == Method::ResourcesSubscribe);
+        let subscription = uri.and_then(|uri| slot.subscriptions.hold(&uri));
+        let mut answer = Err(Failure::SessionForgotten);
+        // An upstream that has forgotten the session has not looked at the request: once more, in a new one.
+        for _ in 0..2 {
+            let client = match slot.now() {
+                Some(client) => client,
+                None => self.opened(&slot, caller, session, method).await?,
+            };
+            answer = match &subscription {
+                Some(subscription) => subscription.taken(&client).await.map(|()| RawObject::new().to_raw()),
+                None => client.call(request, caller, responder, permit.clone()).await,
+            };
+            if !matches!(answer, Err(Failure::SessionForgotten)) {
+                break;
+            }
+        }
+        let result = answer.map_err(|failure| state.error_of(method, failure))?;
+        subscription.into_iter().for_each(|held| responder.hold(Box::new(held)));
+        Ok(result)
+    }
+
+    /// A new connection for the session. The start belongs to the session: it goes on if the request that
+    /// caused it ends, and the next one finds it.
+    async fn opened(
+        self: &Arc<Self>,
+        slot: &Arc<InUse<SessionConnection>>,
+        caller: &Caller,
+        session: &Arc<dyn SessionPort>,
+        method: &Method,
+    ) -> Result<Arc<McpClient>, RpcError> {
+        let (all, slot, caller) = (self.clone(), slot.clone(), caller.clone());
+        let (session, asked) = (session.clone(), method.clone());
+        let opening = async move {
+            let over = |why| Err(all.connections.state.fault(&asked, why));
+            tokio::select! {
+                opened = all.open(&slot, &caller, &session, &asked) => opened,
+                () = slot.ended.cancelled() => over("the session ended"),
+                () = all.connections.stop.cancelled() => over("the node is stopping"),
+            }
+        };
+        let opened = self.connections.tasks.spawn(opening).await;
+        opened.unwrap_or_else(|_| Err(self.connections.state.fault(method, "its start was cancelled")))
+    }
+
+    /// The session's connection, opened in bounded time if necessary.
+    async fn open(
+        self: &Arc<Self>,
+        slot: &InUse<SessionConnection>,
+        caller: &Caller,
+        session: &Arc<dyn SessionPort>,
+        method: &Method,
+    ) -> Result<Arc<McpClient>, RpcError> {
+        // One opens, the others wait for it.
+        let mut attempts = slot.attempts.lock().await;
+        if let Some(client) = slot.now() {
+            return Ok(client);
+        }
+        let state = &self.connections.state;
+        if attempts.resting.load(Ordering::Relaxed) {
+            return Err(state.down(method, &format!("not available: {}", attempts.why)));
+        }
+        let start = self.start(caller, session, slot);
+        let is_process = self.connections.connector.starts_process();
+        match if is_process { slot.in_turn(start).await } else { start.await } {
+            Ok(client) => {
+                attempts.backoff.reset();
+                Ok(client)
+            }
+            Err(failure) => {
+                if is_process {
+                    attempts.rest(&failure);
+                }
+                Err(state.error_of(method, failure))
+            }
+        }
+    }
+
+    fn slot(
+        &self,
+        caller: &Caller,
+        session: &Arc<dyn SessionPort>,
+        method: &Method,
+    ) -> Result<InUse<SessionConnection>, RpcError> {
+        let state = &self.connections.state;
+        let new = || {
+            let backoff = Backoff::new(state.options.restart_ms);
+            let attempts = StartAttempts { backoff, resting: Arc::default(), why: String::new() };
+            SessionConnection {
+                attempts: tokio::sync::Mutex::new(attempts),
+                newest: Mutex::default(),
+                subscriptions: Arc::default(),
+                ended: session.ended().child_token(),
+            }
+        };
+        let taken = self.slots.take(session.key(), caller.address, new);
+        let TakenSlot { slot, displaced } =
+            taken.map_err(|none| state.no_session(method, none, &self.slots, self.key))?;
+        if let Some(displaced) = displaced {
+            state.counts.displaced.add(1);
+            displaced.ended.cancel();
+        }
+        // The session may have ended before it had a slot, and it ends only once.
+        if session.ended().is_cancelled() {
+            self.session_ended(session.key());
+            return Err(state.fault(method, "the session ended"));
+        }
+        Ok(slot)
+    }
+
+    async fn start(
+        self: &Arc<Self>,
+        caller: &Caller,
+        session: &Arc<dyn SessionPort>,
+        slot: &SessionConnection,
+    ) -> Result<Arc<McpClient>, Failure> {
+        if slot.ended.is_cancelled() {
+            return Err(Failure::Closed("the session ended".into()));
+        }
+        let (client, description) = self.connections.open_for(caller).await?;
+        let level = session.log_level().filter(|_| description.offers("logging"));
+        *slot.newest.lock() = Some(client.clone());
+        let end =
+            end_in_time(client.clone(), self.connections.clone(), slot.ended.clone(), self.ends.clone());
+        let (all, caller, session) = (self.clone(), caller.clone(), session.clone());
+        let (open, subscriptions) = (client.clone(), slot.subscriptions.clone());
+        self.connections.tasks.spawn(async move {
+            let state = &all.connections.state;
+            let missed =
+                |uri: &str| state.push(&caller, &Method::ResourceUpdated, RawObject::one("uri", uri));
+            tokio::select! {
+                () = end => {}
+                () = subscriptions.follow(&open, level, missed) => {}
+            }
+            all.reopen(&caller, &session).await;
+        });
+        Ok(client)
+    }
+
+    /// Opens the connection again for a client that only listens, and makes no call that would do it.
+    fn reopen<'a>(
+        self: &'a Arc<Self>,
+        caller: &'a Caller,
+        session: &'a Arc<dyn SessionPort>,
+    ) -> Pin<Box<dyn Future<Output = ()> + Send + 'a>> {
+        Box::pin(async move {
+            let mut backoff = Backoff::new(self.connections.state.options.restart_ms);
+            let is_wanted = || {
+                let slot = self.slots.get(session.key());
+                let slot = slot.filter(|slot| !slot.ended.is_cancelled() && slot.now().is_none());
+                slot.is_some_and(|slot| !slot.subscriptions.is_empty())
+            };
+            while is_wanted() && !self.connections.stop.is_cancelled() {
+                let method = Method::ResourcesSubscribe;
+                if let Ok(slot) = self.slot(caller, session, &method)
+                    && self.opened(&Arc::new(slot), caller, session, &method).await.is_ok()
+                {
+                    return;
+                }
+                tokio::time::sleep(backoff.pause(jitter())).await;
+            }
+        })
+    }
+}
+
+impl StartAttempts {
+    /// Makes no new attempt for a while.
+    fn rest(&mut self, failure: &Failure) {
+        let (resting, pause) = (self.resting.clone(), self.backoff.pause(jitter()));
+        resting.store(true, Ordering::Relaxed);
+        tokio::spawn(async move {
+            tokio::time::sleep(pause).await;
+            resting.store(false, Ordering::Relaxed);
+        });
+        self.why = failure.to_string();
+    }
+}
+
+/// Ends a session's connection when it is over, its session ended, or the node stops.
+async fn end_in_time(
+    client: Arc<McpClient>,
+    connections: Arc<Connections>,
+    ended: CancellationToken,
+    ends: Arc<Semaphore>,
+) {
+    let stop = &connections.stop;
+    let hung = async {
+        loop {
+            client.suspected().await;
+            if client.check().await.is_err() {
+                return;
+            }
+        }
+    };
+    let why = tokio::select! {
+        () = hung, if client.has_one_stream() => "it does not answer",
+        () = client.closed().cancelled() => "the connection ended",
+        () = ended.cancelled() => "the session ended",
+        () = stop.cancelled() => "the node is stopping",
+    };
+    let mut end = std::pin::pin!(in_turn(&ends, client.end(why)));
+    if stop.run_until_cancelled(end.as_mut()).await.is_none() {
+        if connections.connector.starts_process() {
+            // All clients have disconnected: end their processes at the same time.
+            ends.close();
+        }
+        end.await;
+    }
+}

@@ -1,0 +1,360 @@
+//! Subscriptions of clients to resources of an upstream.
+//!
+//! The node counts the clients of each resource, and subscribes to it again on each new connection. If it may
+//! have missed a change, it sends the clients a notification of one.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+use std::time::Duration;
+
+use futures_util::StreamExt;
+use futures_util::stream::FuturesUnordered;
+use parking_lot::Mutex;
+use tokio::sync::{Notify, oneshot};
+
+use super::connections::{Connections, SharedConnection};
+use crate::mcp::{Era, Event, LogLevel, Method, RawObject};
+use crate::upstream::catalog::ServerDescription;
+use crate::upstream::client::{McpClient, handshake};
+use crate::upstream::failure::Failure;
+use crate::upstream::health::backoff::{Backoff, jitter};
+use crate::upstream::options::START_TIMEOUT;
+
+/// Shortest and longest pause before a listen stream is opened again, in milliseconds.
+const LISTEN_PAUSE_MS: (u64, u64) = (500, 60_000);
+/// Longest wait for the acknowledgement of such a stream.
+const ACKNOWLEDGE_MAX: Duration = Duration::from_secs(5);
+/// Time in which changes of the resources are taken together.
+const SETTLE: Duration = Duration::from_millis(50);
+/// Most resources wanted at one upstream.
+const URIS_MAX: usize = 100_000;
+/// Resources for which an upstream is asked at the same time.
+const AT_ONCE: usize = 16;
+
+/// Resources that the clients behind a connection want to know about.
+#[derive(Default)]
+pub(crate) struct Subscriptions {
+    state: Mutex<Wanted>,
+    changed: Notify,
+}
+
+#[derive(Default)]
+struct Wanted {
+    /// A tree, as a hash table that grows reads all its keys again, and URIs may be long.
+    uris: BTreeMap<Arc<str>, Interest>,
+    /// Those for which the upstream may have to be asked.
+    changed: BTreeSet<Arc<str>>,
+}
+
+/// Clients that want one resource.
+#[derive(Default)]
+struct Interest {
+    holders: usize,
+    /// The upstream has accepted the subscription on the current connection.
+    is_taken: bool,
+    /// The resource may have changed while the upstream had no subscription.
+    has_missed: bool,
+    waiting: Vec<oneshot::Sender<Result<(), Failure>>>,
+}
+
+impl Subscriptions {
+    /// One more client wants `uri`; `None` if there are too many resources.
+    pub(crate) fn hold(self: &Arc<Self>, uri: &str) -> Option<Subscription> {
+        let mut state = self.state.lock();
+        if state.uris.len() >= URIS_MAX && !state.uris.contains_key(uri) {
+            return None;
+        }
+        let uri = state.uris.get_key_value(uri).map_or_else(|| Arc::from(uri), |(known, _)| known.clone());
+        let interest = state.uris.entry(uri.clone()).or_default();
+        interest.holders += 1;
+        Some(Subscription { all: self.clone(), uri })
+    }
+
+    fn ask_for(&self, changed: &mut BTreeSet<Arc<str>>, uri: &Arc<str>) {
+        changed.insert(uri.clone());
+        self.changed.notify_one();
+    }
+
+    /// Whether no client wants anything.
+    pub(crate) fn is_empty(&self) -> bool {
+        self.state.lock().uris.is_empty()
+    }
+
+    /// Resolves when others are wanted than at the last [`Subscriptions::all`].
+    async fn changed(&self) {
+        while self.state.lock().changed.is_empty() {
+            self.changed.notified().await;
+        }
+    }
+
+    /// The upstream has none of them: the connection or stream is new.
+    fn start_over(&self) {
+        let state = &mut *self.state.lock();
+        for interest in state.uris.values_mut() {
+            interest.has_missed |= std::mem::take(&mut interest.is_taken);
+        }
+        state.changed = state.uris.keys().cloned().collect();
+    }
+
+    /// All resources, to ask for them at once.
+    fn all(&self) -> Vec<Arc<str>> {
+        let state = &mut *self.state.lock();
+        state.changed.clear();
+        state.uris.keys().cloned().collect()
+    }
+
+    /// The next resource about which the upstream may have to be asked, except `busy` ones, and whether it is
+    /// wanted.
+    fn next(&self, busy: &BTreeSet<Arc<str>>) -> Option<(Arc<str>, bool)> {
+        let mut state = self.state.lock();
+        let uri = state.changed.iter().find(|uri| !busy.contains(*uri))?.clone();
+        state.changed.remove(&uri);
+        let is_wanted = state.uris.contains_key(&uri);
+        Some((uri, is_wanted))
+    }
+
+    /// Notes the upstream's answer for `uri`. Returns whether its clients may have missed changes.
+    fn answered(&self, uri: &str, answer: &Result<(), Failure>) -> bool {
+        let mut state = self.state.lock();
+        let Some(interest) = state.uris.get_mut(uri) else { return false };
+        interest.is_taken = answer.is_ok();
+        for waiting in interest.waiting.drain(..) {
+            let _ = waiting.send(answer.clone());
+        }
+        interest.is_taken && std::mem::take(&mut interest.has_missed)
+    }
+
+    /// Sets the log level and subscribes at an upstream that knows sessions, on a new connection. Follows
+    /// each change from then on. Calls `missed` for resources that may have changed meanwhile. Never ends.
+    pub(crate) async fn follow(
+        &self,
+        client: &Arc<McpClient>,
+        level: Option<LogLevel>,
+        missed: impl Fn(&str),
+    ) {
+        if let Some(level) = level {
+            let params = RawObject::one("level", &level);
+            let _ = client.ask(Era::Legacy, Method::SetLevel, params, START_TIMEOUT).await;
+        }
+        self.start_over();
+        let (mut subscribed, mut busy) = (BTreeSet::new(), BTreeSet::new());
+        let mut asked = FuturesUnordered::new();
+        let note = |uri: &str, answer: &_| {
+            if self.answered(uri, answer) {
+                missed(uri);
+            }
+        };
+        loop {
+            while asked.len() < AT_ONCE
+                && let Some((uri, is_wanted)) = self.next(&busy)
+            {
+                if is_wanted == subscribed.contains(&uri) {
+                    note(&uri, &Ok(()));
+                    continue;
+                }
+                busy.insert(uri.clone());
+                let method =
+                    if is_wanted { Method::ResourcesSubscribe } else { Method::ResourcesUnsubscribe };
+                asked.push(async move {
+                    let params = RawObject::one("uri", &*uri);
+                    let answer = client.ask(Era::Legacy, method, params, START_TIMEOUT).await;
+                    (uri, is_wanted, answer.map(drop))
+                });
+            }
+            tokio::select! {
+                Some((uri, was_wanted, answer)) = asked.next() => {
+                    busy.remove(&uri);
+                    if !was_wanted {
+                        subscribed.remove(&uri);
+                        continue;
+                    }
+                    note(&uri, &answer);
+                    if answer.is_ok() {
+                        subscribed.insert(uri);
+                    }
+                }
+                () = self.changed.notified() => {}
+            }
+        }
+    }
+}
+
+/// A client's interest in one resource, until it is dropped.
+pub(crate) struct Subscription {
+    all: Arc<Subscriptions>,
+    uri: Arc<str>,
+}
+
+impl Subscription {
+    /// Waits until the upstream has taken it, over the connection of `client`.
+    ///
+    /// # Errors
+    /// The upstream refuses it, or the connection ends.
+    pub(crate) async fn taken(&self, client: &McpClient) -> Result<(), Failure> {
+        let answered = {
+            let state = &mut *self.all.state.lock();
+            let Some(interest) = state.uris.get_mut(&self.uri).filter(|interest| !interest.is_taken) else {
+                return Ok(());
+            };
+            let (answer, answered) = oneshot::channel();
+            interest.waiting.push(answer);
+            self.all.ask_for(&mut state.changed, &self.uri);
+            answered
+        };
+        tokio::select! {
+            answer = answered => answer.unwrap_or(Ok(())),
+            () = client.closed().cancelled() => {
+                Err(Failure::Closed(client.close_reason().unwrap_or_else(|| "the connection ended".into())))
+            }
+        }
+    }
+
+    /// Lets the client go on before the upstream has accepted the subscription. After that the client is
+    /// notified, in case the resource has changed meanwhile.
+    pub(crate) fn rely(&self) {
+        let state = &mut *self.all.state.lock();
+        if let Some(interest) = state.uris.get_mut(&self.uri).filter(|interest| !interest.is_taken) {
+            interest.has_missed = true;
+            self.all.ask_for(&mut state.changed, &self.uri);
+        }
+    }
+}
+
+impl Drop for Subscription {
+    fn drop(&mut self) {
+        let state = &mut *self.all.state.lock();
+        let Some(interest) = state.uris.get_mut(&self.uri) else { return };
+        interest.holders -= 1;
+        if interest.holders == 0 {
+            state.uris.remove(&self.uri);
+            self.all.ask_for(&mut state.changed, &self.uri);
+        }
+    }
+}
+
+/// Keeps a shared connection in line with the log level and the resources that clients want. Never ends.
+pub(crate) async fn keep_in_line(connections: &Connections, shared: &SharedConnection) {
+    let tell = |uri: &str| connections.state.tell(Event::ResourceUpdated { uri: uri.into() });
+    let level = *connections.log_level.lock();
+    let by_session = async |era, level| {
+        if shared.legacy.is_some() {
+            connections.subscriptions(era).follow(&shared.client, level, tell).await;
+        }
+    };
+    let modern = async {
+        match &shared.modern {
+            Some(description) => listen(connections, shared, description, tell).await,
+            // Clients asked before the node knew that it speaks only the other era.
+            None if !connections.state.catalogs.may_support(Era::Modern) => {
+                by_session(Era::Modern, None).await
+            }
+            None => {}
+        }
+    };
+    tokio::join!(modern, by_session(Era::Legacy, level), std::future::pending::<()>());
+}
+
+/// Holds one `subscriptions/listen` while there is something to listen for. Never ends.
+///
+/// If the resources change, the old stream stays until the new one is acknowledged, so nothing is missed.
+async fn listen(
+    connections: &Connections,
+    shared: &SharedConnection,
+    description: &ServerDescription,
+    missed: impl Fn(&str),
+) {
+    let subscriptions = connections.subscriptions(Era::Modern);
+    let mut backoff = Backoff::new(LISTEN_PAUSE_MS);
+    let (mut old, mut has_missed) = (None, false);
+    subscriptions.start_over();
+    loop {
+        let uris = subscriptions.all();
+        let taken = || uris.iter().filter(|uri| subscriptions.answered(uri, &Ok(())));
+        let Some(params) = handshake::listen_params(description, &uris) else {
+            old = None;
+            subscriptions.changed().await;
+            continue;
+        };
+        let mut stream = Box::pin(shared.client.listen(params));
+        let mut opened = Box::pin(tokio::time::timeout(ACKNOWLEDGE_MAX, shared.sink.acknowledged()));
+        let mut is_open = false;
+        let refused = loop {
+            tokio::select! {
+                is_refused = &mut stream => break Some(is_refused),
+                _ = until_end(&mut old) => old = None,
+                _ = &mut opened, if !is_open => {
+                    is_open = true;
+                    // It may hold changes from before the acknowledgement.
+                    if let Some(old) = old.take() {
+                        let _ = tokio::time::timeout(SETTLE, old).await;
+                    }
+                    if std::mem::take(&mut has_missed) {
+                        connections.changes.anything();
+                    }
+                    taken().for_each(|uri| missed(uri));
+                }
+                // Only then: one that is not open yet cannot take the place of another.
+                () = subscriptions.changed(), if is_open => {
+                    // Many clients come at the same time.
+                    tokio::time::sleep(SETTLE).await;
+                    break None;
+                }
+            }
+        };
+        let Some(is_refused) = refused else {
+            old = Some(stream);
+            continue;
+        };
+        (old, has_missed) = (None, true);
+        if is_refused {
+            // Its clients do without.
+            taken().for_each(drop);
+            subscriptions.changed().await;
+        }
+        subscriptions.start_over();
+        if is_open {
+            backoff.reset();
+        }
+        tokio::time::sleep(backoff.pause(jitter())).await;
+    }
+}
+
+async fn until_end(stream: &mut Option<impl Future + Unpin>) {
+    match stream {
+        Some(stream) => drop(stream.await),
+        None => std::future::pending().await,
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[tokio::test]
+    async fn an_upstream_is_asked_for_the_first_client_of_a_resource_and_after_the_last() {
+        let all = Arc::new(Subscriptions::default());
+        let none = BTreeSet::new();
+        let (first, second) = (all.hold("a").unwrap(), all.hold("a").unwrap());
+        first.rely();
+        assert_eq!(all.next(&none), Some(("a".into(), true)));
+        assert!(all.answered("a", &Ok(())), "its client did not wait");
+        second.rely();
+        assert!(!all.answered("a", &Ok(())));
+        drop(first);
+        assert_eq!(all.next(&none), None);
+        drop(second);
+        assert_eq!(all.next(&none), Some(("a".into(), false)));
+        assert!(all.is_empty());
+    }
+
+    #[tokio::test]
+    async fn on_a_new_connection_all_are_asked_for_again_and_have_missed_changes() {
+        let all = Arc::new(Subscriptions::default());
+        let _held = ["a", "b"].map(|uri| all.hold(uri).unwrap());
+        assert!(!all.answered("a", &Ok(())));
+        all.start_over();
+        assert_eq!(all.all(), ["a".into(), "b".into()]);
+        assert!(all.answered("a", &Ok(())));
+        assert!(!all.answered("b", &Ok(())), "it was never there");
+    }
+}

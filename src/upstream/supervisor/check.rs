@@ -1,0 +1,123 @@
+//! Test of one upstream for operators: opens it as the node would, step by step, and ends it again.
+
+use std::time::Duration;
+
+use futures_util::FutureExt;
+use tokio_util::sync::CancellationToken;
+use tokio_util::task::TaskTracker;
+
+use super::probe::probe;
+use crate::mcp::{Era, ListKind, RequestStates};
+use crate::upstream::catalog::{Lists, collect};
+use crate::upstream::failure::Failure;
+use crate::upstream::options::{START_TIMEOUT, UpstreamOptions};
+use crate::upstream::pool::connections::{Connections, SharedConnection};
+use crate::upstream::registry::{UpstreamDeps, UpstreamError, connections};
+use crate::upstream::transport::stdio::child::Spawner;
+use crate::util::clock;
+
+/// Longest time of all steps together.
+const CHECK_MAX: Duration = Duration::from_secs(9);
+
+/// One step of a test.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct CheckStep {
+    /// `settings`, `handshake`, `lists` or `stderr`.
+    pub name: &'static str,
+    /// Time that it took, in milliseconds.
+    pub took_ms: u64,
+    /// Finding, or the cause of the failure.
+    pub text: String,
+    /// Whether it worked.
+    pub is_ok: bool,
+}
+
+/// Tests the upstream of `options` in at most 10 s, and passes each step to `report`. Returns whether clients
+/// can use it. Needs a tokio runtime.
+pub async fn check_upstream(options: UpstreamOptions, report: &mut (dyn FnMut(CheckStep) + Send)) -> bool {
+    let mut since_ms = clock::monotonic_ms();
+    let mut say = |name, done: Result<String, String>| {
+        let now_ms = clock::monotonic_ms();
+        let took_ms = now_ms - std::mem::replace(&mut since_ms, now_ms);
+        let is_ok = done.is_ok();
+        report(CheckStep { name, took_ms, text: done.unwrap_or_else(|why| why), is_ok });
+        is_ok
+    };
+    let connections = match open(options) {
+        Ok(connections) => connections,
+        Err(error) => return say("settings", Err(error.to_string())),
+    };
+    let mut found = Vec::new();
+    let steps = async {
+        match probe(&connections).await {
+            Ok(opened) => found = opened,
+            Err(failure) => return say("handshake", Err(failure.for_log())),
+        }
+        say("handshake", Ok(described(&found)));
+        let listed = count_lists(&connections, &found).await;
+        say("lists", listed.map_err(|failure| failure.for_log()))
+    };
+    let is_ok = match tokio::time::timeout(CHECK_MAX, steps).await {
+        Ok(is_ok) => is_ok,
+        Err(_) => {
+            let why = format!(
+                "no answer within {} s; a first start may take longer if it downloads a package",
+                CHECK_MAX.as_secs()
+            );
+            say("handshake", Err(why))
+        }
+    };
+    for shared in found {
+        if let Failure::Exited { stderr, .. } = shared.client.end("the test is over").await
+            && !stderr.is_empty()
+        {
+            say("stderr", Ok(stderr.into()));
+        }
+    }
+    is_ok
+}
+
+fn open(options: UpstreamOptions) -> Result<std::sync::Arc<Connections>, UpstreamError> {
+    options.check().map_err(UpstreamError::Option)?;
+    // Short steps: the test is to end in time.
+    let options = UpstreamOptions { stop_step_ms: 200, ..options };
+    let states = RequestStates::new(&[], 0);
+    let deps = UpstreamDeps { launcher: None, states };
+    connections(options, &deps, &Spawner::start(None)?, CancellationToken::new(), &TaskTracker::new())
+}
+
+fn described(found: &[SharedConnection]) -> String {
+    let speaks = |era| found.iter().any(|shared| shared.description(era).is_some());
+    let protocol = match (speaks(Era::Legacy), speaks(Era::Modern)) {
+        (true, true) => "old and new protocol revisions",
+        (true, false) => "old protocol revisions only",
+        _ => "new protocol revision only",
+    };
+    let pids: Vec<String> =
+        found.iter().filter_map(|shared| shared.client.pid()).map(|pid| pid.to_string()).collect();
+    if pids.is_empty() { protocol.to_owned() } else { format!("{protocol}, process {}", pids.join(" and ")) }
+}
+
+/// Reads the lists of the newest era.
+async fn count_lists(connections: &Connections, found: &[SharedConnection]) -> Result<String, Failure> {
+    let served = |era| found.iter().find_map(|shared| Some((era, shared, shared.description(era)?)));
+    let Some((era, shared, description)) = served(Era::Modern).or_else(|| served(Era::Legacy)) else {
+        return Err(Failure::invalid("no protocol revision in common"));
+    };
+    let mut lists = Lists::default();
+    let ask = |method, params| shared.client.ask(era, method, params, START_TIMEOUT).boxed();
+    let mut reading = collect(&ask, description, &connections.state.options, &ListKind::ALL).await?;
+    reading.put_into(&mut lists);
+    let [tools, prompts, resources, templates] = lists.map(|list| list.len());
+    let mut text = format!("{tools} tools, {prompts} prompts, {} resources", resources + templates);
+    for note in reading.notes {
+        text += &format!("; {note}");
+    }
+    for (kind, failure) in reading.failed {
+        if kind == ListKind::Tools {
+            return Err(failure);
+        }
+        text += &format!("; {}: {failure}", kind.method());
+    }
+    Ok(text)
+}

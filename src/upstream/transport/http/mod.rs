@@ -1,0 +1,20 @@
+//! An upstream behind a URL: Streamable HTTP in both eras, as a client.
+
+mod cookies;
+mod dialer;
+mod endpoint;
+mod framing;
+mod get_stream;
+mod headers;
+mod notification_queue;
+mod old_sse;
+mod pool;
+#[cfg(test)]
+mod pool_tests;
+mod response;
+mod sse;
+mod transport;
+
+pub(in crate::upstream) use dialer::own_authorities;
+pub use dialer::tls;
+pub(in crate::upstream) use transport::HttpConnector;

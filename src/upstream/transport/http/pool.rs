@@ -1,0 +1,231 @@
+//! Connections to one HTTP server. A call takes an idle one, or opens one, and writes and reads it in its own
+//! task, so no other task or thread is woken.
+//!
+//! A connection is used again only if its request and its response are complete and nothing followed them. A
+//! request is never sent twice.
+
+use std::collections::VecDeque;
+use std::future::poll_fn;
+use std::io;
+use std::pin::Pin;
+use std::sync::{Arc, Weak};
+use std::task::{Context, Poll, ready};
+use std::time::Duration;
+
+use bytes::buf::Chain;
+use bytes::{Buf as _, Bytes, BytesMut};
+use erlmcp_peer::causes::with_causes;
+use futures_util::FutureExt as _;
+use http::Uri;
+use http_body::{Body, Frame, SizeHint};
+use hyper_rustls::{HttpsConnector, MaybeHttpsStream};
+use hyper_util::rt::TokioIo;
+use parking_lot::Mutex;
+use tokio::io::{AsyncReadExt as _, AsyncWrite as _};
+use tokio::net::TcpStream;
+use tokio::task::coop::unconstrained;
+use tokio::time::Instant;
+use tokio_util::io::{poll_read_buf, poll_write_buf};
+use tower_service::Service as _;
+
+use super::dialer::Dialer;
+use super::framing::{Framing, ResponseHead, invalid};
+use crate::upstream::failure::Failure;
+use crate::upstream::run_beside;
+
+/// Least space for one read, in bytes.
+const READ_BYTES: usize = 4 * 1024;
+/// Longest part of a response that is read ahead, in bytes. Its head must fit too.
+const READ_BYTES_MAX: usize = 64 * 1024;
+/// Time for which an idle connection is kept. It is below the 5 s after which common servers (Node, uvicorn)
+/// close it themselves: a request on a closing connection is lost and must not be sent twice.
+const IDLE_KEPT: Duration = Duration::from_secs(4);
+
+/// The connections to one server.
+pub(super) struct ConnectionPool {
+    dialer: HttpsConnector<Dialer>,
+    server: Uri,
+    idle_max: usize,
+    idle: Mutex<IdleConnections>,
+}
+
+#[derive(Default)]
+struct IdleConnections {
+    /// Each with the time at which it is closed; the oldest is first.
+    all: VecDeque<(Instant, Box<HttpConnection>)>,
+    /// Whether a task runs that closes them.
+    is_watched: bool,
+}
+
+struct HttpConnection {
+    stream: TokioIo<MaybeHttpsStream<TokioIo<TcpStream>>>,
+    /// Rest of the request; `None` when it is flushed, or cannot be written.
+    unsent: Option<Chain<Bytes, Bytes>>,
+    is_reusable: bool,
+    read: BytesMut,
+}
+
+/// The body of a response. If it is dropped before it has arrived, its connection is closed.
+pub(super) struct PooledBody {
+    pool: Arc<ConnectionPool>,
+    connection: Option<Box<HttpConnection>>,
+    framing: Framing,
+}
+
+impl ConnectionPool {
+    /// A pool for the scheme, host and port of `server`, which keeps at most `idle_max` idle connections.
+    pub(super) fn new(dialer: HttpsConnector<Dialer>, server: Uri, idle_max: usize) -> Arc<ConnectionPool> {
+        Arc::new(ConnectionPool { dialer, server, idle_max, idle: Mutex::default() })
+    }
+
+    /// Sends the `head` and the `body` of a request, and waits for the head of its response.
+    ///
+    /// # Errors
+    /// [`Failure::Unreachable`], which tells whether the server may have received the request.
+    pub(super) async fn send(
+        self: &Arc<Self>,
+        head: Bytes,
+        body: Bytes,
+    ) -> Result<(ResponseHead, PooledBody), Failure> {
+        let mut connection = match self.take_idle() {
+            Some(connection) => connection,
+            None => self.connect().await?,
+        };
+        connection.unsent = Some(head.chain(body));
+        let head = poll_fn(|cx| connection.poll_head(cx)).await;
+        let head =
+            head.map_err(|error| Failure::Unreachable { why: with_causes(&error).into(), was_sent: true })?;
+        connection.is_reusable &= head.keeps_alive;
+        let body = PooledBody { pool: self.clone(), connection: Some(connection), framing: head.framing };
+        Ok((head, body))
+    }
+
+    /// The connection that was used last, of those that the server has neither closed nor written to.
+    fn take_idle(&self) -> Option<Box<HttpConnection>> {
+        loop {
+            let (_, mut connection) = self.idle.lock().all.pop_back()?;
+            if unconstrained(connection.stream.read_u8()).now_or_never().is_none() {
+                return Some(connection);
+            }
+        }
+    }
+
+    async fn connect(&self) -> Result<Box<HttpConnection>, Failure> {
+        let connecting = self.dialer.clone().call(self.server.clone());
+        let stream = connecting.await.map(TokioIo::new).map_err(|error| {
+            let mut why = with_causes(&*error);
+            if why.contains("UnknownIssuer") {
+                why += "; if you trust its authority, name it in upstream.ca_file";
+            }
+            Failure::Unreachable { why: why.into(), was_sent: false }
+        })?;
+        Ok(Box::new(HttpConnection { stream, unsent: None, is_reusable: true, read: BytesMut::new() }))
+    }
+
+    fn keep(self: &Arc<Self>, connection: Box<HttpConnection>) {
+        let mut idle = self.idle.lock();
+        if idle.all.len() < self.idle_max {
+            idle.all.push_back((Instant::now() + IDLE_KEPT, connection));
+        }
+        if !std::mem::replace(&mut idle.is_watched, true) {
+            run_beside(close_idle(Arc::downgrade(self)));
+        }
+    }
+}
+
+/// Closes each idle connection at its time, until none is left.
+async fn close_idle(pool: Weak<ConnectionPool>) {
+    let close_due = |pool: Arc<ConnectionPool>| {
+        let (mut idle, now) = (pool.idle.lock(), Instant::now());
+        idle.all.retain(|(due, _)| *due > now);
+        idle.is_watched = !idle.all.is_empty();
+        idle.all.front().map(|(due, _)| *due)
+    };
+    let mut next = Some(Instant::now() + IDLE_KEPT);
+    while let Some(due) = next {
+        tokio::time::sleep_until(due).await;
+        next = pool.upgrade().and_then(close_due);
+    }
+}
+
+impl HttpConnection {
+    fn poll_head(&mut self, cx: &mut Context<'_>) -> Poll<io::Result<ResponseHead>> {
+        loop {
+            if let Some(head) = ResponseHead::take(&mut self.read)? {
+                return Poll::Ready(Ok(head));
+            }
+            if ready!(self.poll_more(cx, 0))? == 0 {
+                return Poll::Ready(Err(io::Error::other("it closed the connection before its answer")));
+            }
+        }
+    }
+
+    /// Reads more of the response, of which `expected` bytes are known to follow, and returns their number.
+    /// It writes the request meanwhile: a server may answer before it has read all of it.
+    fn poll_more(&mut self, cx: &mut Context<'_>, expected: u64) -> Poll<io::Result<usize>> {
+        if let Poll::Ready(sent) = self.poll_send(cx) {
+            // After a failed write the server's reason may still be there to read.
+            (self.unsent, self.is_reusable) = (None, self.is_reusable && sent.is_ok());
+        }
+        if self.read.len() >= READ_BYTES_MAX {
+            return Poll::Ready(Err(invalid(format!("its headers have more than {READ_BYTES_MAX} bytes"))));
+        }
+        self.read.reserve(usize::try_from(expected).unwrap_or(usize::MAX).clamp(READ_BYTES, READ_BYTES_MAX));
+        poll_read_buf(Pin::new(&mut self.stream), cx, &mut self.read)
+    }
+
+    fn poll_send(&mut self, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
+        let Some(unsent) = &mut self.unsent else { return Poll::Ready(Ok(())) };
+        while unsent.has_remaining() {
+            if ready!(poll_write_buf(Pin::new(&mut self.stream), cx, unsent))? == 0 {
+                return Poll::Ready(Err(io::ErrorKind::WriteZero.into()));
+            }
+        }
+        Pin::new(&mut self.stream).poll_flush(cx)
+    }
+}
+
+impl Body for PooledBody {
+    type Data = Bytes;
+    type Error = io::Error;
+
+    fn poll_frame(self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Option<io::Result<Frame<Bytes>>>> {
+        let PooledBody { connection: Some(connection), framing, .. } = self.get_mut() else {
+            unreachable!("a body has its connection until it is dropped")
+        };
+        loop {
+            if let Some(part) = framing.take(&mut connection.read)? {
+                return Poll::Ready(Some(Ok(Frame::data(part))));
+            }
+            let expected = match *framing {
+                Framing::END => return Poll::Ready(None),
+                Framing::Length(left) | Framing::Chunk(left) => left,
+                _ => 0,
+            };
+            if ready!(connection.poll_more(cx, expected))? == 0 {
+                let broken =
+                    || Err(io::Error::other("it closed the connection before the end of its answer"));
+                return Poll::Ready((*framing != Framing::UntilClose).then(broken));
+            }
+        }
+    }
+
+    fn size_hint(&self) -> SizeHint {
+        if let Framing::Length(left) = self.framing {
+            SizeHint::with_exact(left)
+        } else {
+            SizeHint::default()
+        }
+    }
+}
+
+impl Drop for PooledBody {
+    fn drop(&mut self) {
+        let Some(mut connection) = self.connection.take() else { return };
+        while let Ok(Some(_)) = self.framing.take(&mut connection.read) {}
+        let is_complete = self.framing == Framing::END && connection.unsent.is_none();
+        if is_complete && connection.is_reusable && connection.read.is_empty() {
+            self.pool.keep(connection);
+        }
+    }
+}

@@ -1,0 +1,9 @@
+//! An upstream that is a child process: one JSON message a line on stdin and stdout.
+
+pub(crate) mod child;
+pub(crate) mod guard;
+pub(crate) mod launcher;
+mod stderr;
+mod transport;
+
+pub(in crate::upstream) use transport::StdioConnector;

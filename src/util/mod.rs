@@ -1,0 +1,8 @@
+//! Small parts without knowledge of MCP or the cluster: clocks, timers, a queue, and limits of the system.
+
+pub(crate) mod affinity;
+pub mod clock;
+pub mod memory;
+pub mod open_files;
+pub mod queue;
+pub mod timer;
