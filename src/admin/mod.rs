@@ -2,20 +2,22 @@
 //!
 //! Reading is open to every client that reaches the port; actions need the admin token.
 
+mod cluster_metrics;
+mod context;
 mod handlers;
 mod health;
 mod measure;
-mod nodes;
-mod quota;
+mod quota_report;
 mod routes;
 mod socket;
 mod state;
 mod token;
 mod tools;
 
+pub use context::{Admin, Reload};
 pub(crate) use health::is_draining;
 pub use health::{NotReady, Readiness};
-pub use routes::{Admin, AdminRoutes, Reload};
+pub use routes::AdminRoutes;
 pub use socket::{for_owner, open_socket, socket_path};
 pub use state::NodeState;
 pub use token::{AdminToken, TOKEN_BYTES_MIN, TokenError};

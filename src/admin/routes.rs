@@ -11,35 +11,15 @@ use axum::response::{IntoResponse, Response};
 use axum::routing::{MethodRouter, get, post};
 use serde::Serialize;
 
-use super::handlers::{budget, nodes, quota};
+use super::context::Admin;
+use super::handlers::{budget, limits, nodes, quota, request, upstreams};
 use super::health::NotReady;
 use super::socket::ByOwner;
-use super::state::NodeState;
-use super::token::AdminToken;
-use crate::admission::ClientRates;
-use crate::api::{Members, Reloaded, Status};
-use crate::auth::host_check::HostCheck;
+use crate::api::{Members, Status};
 use crate::telemetry::metrics::{Format, Group};
 
 /// Paths with their handlers.
 pub type AdminRoutes = Router;
-
-/// Reads the configuration again; the error is its problem. True: only answer what would change.
-pub type Reload = Box<dyn Fn(bool) -> Result<Reloaded, String> + Send + Sync>;
-
-/// State shared by the routes.
-pub struct Admin {
-    /// Source of the status.
-    pub source: Arc<NodeState>,
-    /// Token that an order must carry.
-    pub token: AdminToken,
-    /// Checks who asks: a foreign page must not read `/cluster`.
-    pub host_check: HostCheck,
-    /// Applies a changed configuration.
-    pub reload: Reload,
-    /// Limits on the rates of single clients, if they are on.
-    pub rates: Option<Arc<ClientRates>>,
-}
 
 impl Admin {
     /// The routes, to be merged with those for clients.
@@ -54,9 +34,9 @@ impl Admin {
             .route("/metrics", get(metrics))
             .route("/cluster/quota", get(quota::show).post(quota::set))
             .route("/cluster/budget", get(budget::show).post(budget::set))
-            .route("/cluster/limits", get(nodes::limits).post(nodes::unblock))
-            .route("/cluster/upstreams", get(nodes::upstreams))
-            .route("/cluster/reload", post(nodes::reload))
+            .route("/cluster/limits", get(limits::show).post(limits::unblock))
+            .route("/cluster/upstreams", get(upstreams::show))
+            .route("/cluster/reload", post(upstreams::reload))
             .route("/cluster/drain", post(nodes::drain))
             .route("/cluster/transfer", post(nodes::transfer))
             .route("/cluster/remove", post(nodes::remove))
@@ -78,7 +58,7 @@ async fn refuse_foreign(State(admin): State<Arc<Admin>>, request: Request, next:
         return next.run(request).await;
     }
     let why = "this Host or Origin is not allowed; allow it with http.allowed_hosts or http.allowed_origins";
-    nodes::AdminRefusal(StatusCode::FORBIDDEN, why.to_owned()).into_response()
+    request::AdminRefusal(StatusCode::FORBIDDEN, why.to_owned()).into_response()
 }
 
 async fn status(State(admin): State<Arc<Admin>>) -> Json<Status> {

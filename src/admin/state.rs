@@ -8,8 +8,8 @@ use erlmcp_quota::{Readiness as ShareReadiness, grace_ms};
 use erlmcp_raft::{PeerStatus, ReplicaHandle, ReplicaStatus, Role, View};
 use parking_lot::Mutex;
 
+use super::cluster_metrics::Nodes;
 use super::health::{NotReady, Readiness, is_draining};
-use super::nodes::Nodes;
 use crate::admission::Gate;
 use crate::api::{
     ClusterPart, Connections, Health, Latency, Member, NodePart, Quota, Serving, Standing, State, Status,
@@ -142,7 +142,21 @@ impl NodeState {
 
     /// The members and their figures now.
     pub(super) fn nodes(&self) -> Nodes {
-        Nodes::now(self, &self.replica.status())
+        self.nodes_of(&self.replica.status())
+    }
+
+    fn nodes_of(&self, replica: &ReplicaStatus) -> Nodes {
+        let now_ms = clock::monotonic_ms();
+        let with_report = |member: Member| {
+            let report = if member.id == replica.node {
+                Some(self.report(replica))
+            } else {
+                let heard = self.cluster.heard(member.id, now_ms);
+                heard.message.filter(|_| !heard.is_gone).map(|message| message.report.clone())
+            };
+            (member, report)
+        };
+        Nodes::new(self.members(replica).into_iter().map(with_report))
     }
 
     /// The status now.
@@ -157,7 +171,7 @@ impl NodeState {
         let view = self.replica.view();
         let reasons = self.reasons(&replica, &view);
         let not_ready_because: Vec<String> = reasons.iter().map(ToString::to_string).collect();
-        let nodes = Nodes::now(self, &replica);
+        let nodes = self.nodes_of(&replica);
         let members = nodes.members();
         let problems = self.problems(&replica);
         let total = |figure| Some(self.recorder.figures().total(figure));

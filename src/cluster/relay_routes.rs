@@ -33,7 +33,8 @@ impl WaitingCalls {
 
     /// The way to those on other nodes.
     pub(crate) fn relay(&self, replica: ReplicaHandle, http: &Http) -> Relay {
-        Relay::new(self.states.clone(), replica, Duration::from_millis(http.request_max_ms))
+        let (client, longest) = (replica.client.clone(), Duration::from_millis(http.request_max_ms));
+        Relay::new(self.states.clone(), client, Box::new(move |node| replica.target(node)), longest)
     }
 
     /// `routes` with the one on which answers to them arrive. They are served on the runtime of this call,

@@ -3,8 +3,7 @@
 use std::net::IpAddr;
 use std::time::Duration;
 
-use erlmcp_peer::{PeerChannel, PeerError, to_body};
-use erlmcp_raft::ReplicaHandle;
+use erlmcp_peer::{PeerChannel, PeerClient, PeerError, Target, to_body};
 use serde::{Deserialize, Serialize};
 
 use crate::mcp::{CallResult, RawJson, Request, RequestStates, RpcError};
@@ -32,10 +31,14 @@ pub struct RelayedAnswer {
     pub outcome: CallResult,
 }
 
+/// Finds the address of a member by its id.
+pub type Locate = Box<dyn Fn(u64) -> Option<Target> + Send + Sync>;
+
 /// The way to the nodes on which calls wait.
 pub struct Relay {
     states: RequestStates,
-    replica: ReplicaHandle,
+    client: PeerClient,
+    locate: Locate,
     /// The longest time for an answer.
     longest: Duration,
 }
@@ -43,8 +46,8 @@ pub struct Relay {
 impl Relay {
     /// From the node that makes `states`.
     #[must_use]
-    pub fn new(states: RequestStates, replica: ReplicaHandle, longest: Duration) -> Relay {
-        Relay { states, replica, longest }
+    pub fn new(states: RequestStates, client: PeerClient, locate: Locate, longest: Duration) -> Relay {
+        Relay { states, client, locate, longest }
     }
 
     /// The other node on which the call of `request` waits, if it is one.
@@ -59,9 +62,9 @@ impl Relay {
     /// # Errors
     /// -32602 if the node is lost, and the call with it; -32603 if it refuses or cannot be understood.
     pub async fn send(&self, node: u64, request: &RelayedRequest) -> Result<RelayedAnswer, RpcError> {
-        let target = self.replica.target(node).ok_or_else(RequestStates::refusal)?;
-        let (client, body) = (&self.replica.client, to_body(request));
-        let send = || client.post(&target, PeerChannel::Relay, PATH, body.clone(), self.longest);
+        let target = (self.locate)(node).ok_or_else(RequestStates::refusal)?;
+        let body = to_body(request);
+        let send = || self.client.post(&target, PeerChannel::Relay, PATH, body.clone(), self.longest);
         let mut sent = send().await;
         if matches!(sent, Err(PeerError::Lost { .. })) {
             // The connection may have been older than the process there. No state is served twice.

@@ -7,29 +7,16 @@ use std::sync::Arc;
 
 use serde_json::json;
 
-use super::created::{Created, HELD_MAX, OWNED_MAX};
-use super::dispatch::RoutedRequest;
 use super::owner::Owner;
+use super::request::RoutedRequest;
 use super::rewrite::{show_links, with_links};
 use super::task_ids::Says;
 use super::task_key::{Purpose, TaskKey};
+use super::task_memory::TaskMemory;
 use crate::mcp::{
     CallResult, Caller, Era, Method, Provider, RawJson, RawObject, RpcError, TASKS_EXTENSION, TaskName,
     created_task, may_name_task, raw,
 };
-
-/// Knowledge about tasks that does not depend on the set of providers.
-pub(super) struct TaskMemory {
-    pub(super) key: TaskKey,
-    pub(super) created: Created,
-}
-
-impl TaskMemory {
-    /// No task was created yet.
-    pub(super) fn new(key: TaskKey) -> TaskMemory {
-        TaskMemory { key, created: Created::new(OWNED_MAX, HELD_MAX) }
-    }
-}
 
 /// The tasks of all providers.
 pub(super) struct Tasks {

@@ -1,10 +1,8 @@
-//! The way from a request to its provider: by name, URI, reference or task.
+//! One set of providers: their merged lists, and the dispatch of a request by its method.
 
-use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
 
-use futures_util::StreamExt;
 use futures_util::future::join_all;
 use tokio::sync::broadcast;
 use tokio_util::sync::CancellationToken;
@@ -12,25 +10,23 @@ use tokio_util::sync::CancellationToken;
 use super::by_task::Tasks;
 use super::follow::{Followed, follow, follow_events};
 use super::merge::{Merged, Route};
-use super::names::prefixed;
+use super::names::warn_of_names;
+use super::request::RoutedRequest;
 use super::rewrite::{ProviderNames, shown_uri, with_links};
-use super::router::Shared;
+use super::task_memory::TaskMemory;
 use crate::mcp::{
     CallResult, Caller, Catalog, Era, Event, HeaderParam, ListKind, Method, Notification, Provider, RawJson,
-    RawObject, Request, Responder, Routing, RpcError, Served, TaskName, add_cache_meta, code, is_tool_error,
-    raw,
+    RawObject, Request, Responder, Routing, RpcError, Served, TaskName, add_cache_meta, is_tool_error, raw,
 };
 use crate::telemetry::metrics::{Figure, Register, TOOL_ERROR};
 use crate::util::clock;
 
-/// Upstreams that are asked at the same time for a resource that none of them lists.
-const READS_AT_ONCE: usize = 32;
 /// Longest wait until all upstreams have accepted a setting (a log level).
 const TOLD_WITHIN: Duration = Duration::from_secs(1);
 
 /// One set of providers: the way from a request to each of them, and their lists as one.
 pub struct Routes {
-    providers: Arc<[Arc<dyn Provider>]>,
+    pub(super) providers: Arc<[Arc<dyn Provider>]>,
     tasks: Tasks,
     legacy: Followed,
     modern: Followed,
@@ -38,8 +34,15 @@ pub struct Routes {
     stop: CancellationToken,
 }
 
+/// Parts that one set of providers hands on to the next.
+#[derive(Clone)]
+pub(super) struct Shared {
+    pub(super) tasks: Arc<TaskMemory>,
+    pub(super) figures: Arc<Register>,
+}
+
 impl Routes {
-    /// See [`Router::start`](super::Router::start).
+    /// See `Router::start`.
     pub(super) fn start(
         providers: Vec<Arc<dyn Provider>>,
         start_wait: Duration,
@@ -66,7 +69,11 @@ impl Routes {
             stop: stop.clone(),
         });
         let named = routes.clone();
-        tokio::spawn(async move { stop.run_until_cancelled(named.warn_of_names()).await });
+        tokio::spawn(stop.run_until_cancelled_owned(async move {
+            let eras = [Era::Legacy, Era::Modern];
+            join_all(eras.map(|era| named.started(era))).await;
+            warn_of_names(&eras.map(|era| named.catalog(era)));
+        }));
         routes
     }
 
@@ -168,9 +175,9 @@ impl Routes {
             }
             let asked = RoutedRequest { merged: &merged, request, caller, responder };
             let result = match request.method.routing() {
-                Routing::Name(kind) => self.by_name(&asked, kind).await,
-                Routing::Uri => Box::pin(self.by_uri(&asked)).await,
-                Routing::Reference => Box::pin(self.by_reference(&asked)).await,
+                Routing::Name(kind) => self.resolve_name(&asked, kind).await,
+                Routing::Uri => Box::pin(self.resolve_uri(&asked)).await,
+                Routing::Reference => Box::pin(self.resolve_reference(&asked)).await,
                 Routing::All => Box::pin(self.to_all(&asked)).await,
                 Routing::Task => Box::pin(self.tasks.serve(&asked)).await,
                 Routing::List(_) | Routing::Edge => {
@@ -188,42 +195,8 @@ impl Routes {
         self.followed(era).merged.borrow().clone()
     }
 
-    async fn by_name(&self, asked: &RoutedRequest<'_>, kind: ListKind) -> CallResult {
-        let name = asked.request.params.required("name")?;
-        if let Some(route) = asked.merged.route(kind, &name) {
-            let result = pin!(self.forward(asked, route, "name", &name));
-            return if kind == ListKind::Tools { self.timed(route, result).await } else { result.await };
-        }
-        // An upstream that has not listed its tools yet returns its own state.
-        let not_listed = || self.providers.iter().enumerate().filter(|(_, provider)| !provider.is_listed());
-        for (place, provider) in not_listed() {
-            let own = provider.prefix().and_then(|prefix| name.strip_prefix(&prefixed(kind, prefix, "")));
-            if let Some(own) = own {
-                let route = Route::unlisted(place, own);
-                return self.forward(asked, &route, "name", &name).await;
-            }
-        }
-        let noun = kind.noun();
-        if let Some((_, provider)) = not_listed().next() {
-            let upstream = provider.name();
-            let text = format!(
-                "unknown {noun} {name:?}, but upstream {upstream:?}, which may have it, has not started \
-                 yet: try again soon"
-            );
-            let data = serde_json::json!({ "upstream": upstream, "mayHaveRun": false });
-            return Err(RpcError::internal(text).with_data(&data));
-        }
-        Err(match asked.merged.shown_for(kind, &name).as_slice() {
-            [] => RpcError::invalid_params(format!("unknown {noun} {name:?}")),
-            all => RpcError::invalid_params(format!(
-                "{noun} {name:?} exists at several upstreams; use one of: {}",
-                all.join(", ")
-            )),
-        })
-    }
-
     /// Counts the time and the failures of a tool.
-    async fn timed(&self, tool: &Route, result: impl Future<Output = CallResult>) -> CallResult {
+    pub(super) async fn timed(&self, tool: &Route, result: impl Future<Output = CallResult>) -> CallResult {
         let name = &*tool.shown;
         let started_us = clock::monotonic_us();
         let result = result.await;
@@ -237,94 +210,6 @@ impl Routes {
             self.figures.add_to(Figure::ToolCallsFailed, name, 1);
         }
         result
-    }
-
-    /// First by the list, then by the templates, then by asking the providers that have resources, because
-    /// they may have unlisted ones.
-    async fn by_uri(&self, asked: &RoutedRequest<'_>) -> CallResult {
-        let uri = asked.request.params.required("uri")?;
-        if let Some(route) = asked.merged.route(ListKind::Resources, &uri) {
-            return self.forward(asked, route, "uri", &uri).await;
-        }
-        if let Some(route) = self.by_template(asked.merged, &uri) {
-            return self.forward(asked, &route, "uri", &uri).await;
-        }
-        // An unlisted one from a result. Another provider may have URIs that begin like this.
-        if let Some(route) = self.by_prefix(&uri) {
-            match self.forward(asked, &route, "uri", &uri).await {
-                Err(fault) if is_not_found(&fault) => {}
-                answer => return answer,
-            }
-        }
-        let offers = |provider: &usize| asked.merged.offers[*provider].0.get("resources").is_some();
-        let offering: Vec<usize> = (0..asked.merged.offers.len()).filter(offers).collect();
-        let mut asks: Vec<Served<'_>> = Vec::new();
-        for provider in offering {
-            asks.push(Box::pin(self.unlisted(asked, provider, &uri)));
-        }
-        // A read goes to all at the same time, so that one that hangs delays no other. A subscription goes to
-        // one after the other, because it must not remain at the wrong provider.
-        let at_once = if asked.request.method == Method::ResourcesRead { READS_AT_ONCE } else { 1 };
-        let mut answers = futures_util::stream::iter(asks).buffer_unordered(at_once);
-        let mut failure = None;
-        while let Some(answer) = answers.next().await {
-            match answer {
-                Err(fault) if is_not_found(&fault) => {}
-                Err(fault) => failure = failure.or(Some(fault)),
-                answer => return answer,
-            }
-        }
-        Err(failure.unwrap_or_else(|| RpcError::resource_not_found(asked.caller.era(), &uri)))
-    }
-
-    async fn unlisted(&self, asked: &RoutedRequest<'_>, provider: usize, uri: &str) -> CallResult {
-        self.forward(asked, &Route::unlisted(provider, uri), "uri", uri).await
-    }
-
-    /// The provider whose prefix `uri` has.
-    fn by_prefix(&self, uri: &str) -> Option<Route> {
-        self.providers.iter().enumerate().find_map(|(place, provider)| {
-            let own = uri.strip_prefix(&shown_uri(provider.prefix()?, ""))?;
-            Some(Route::unlisted(place, own))
-        })
-    }
-
-    /// The template whose literal ends match `uri`; the longest start wins.
-    fn by_template(&self, merged: &Merged, uri: &str) -> Option<Route> {
-        let fits = merged.templates().filter_map(|(template, route)| {
-            let (start, _) = template.split_once('{')?;
-            let (_, end) = template.rsplit_once('}')?;
-            let fits = uri.len() >= start.len() + end.len() && uri.starts_with(start) && uri.ends_with(end);
-            fits.then_some((start.len(), template, route))
-        });
-        let (_, template, route) = fits.max_by_key(|(start, template, _)| (*start, (*template).clone()))?;
-        let prefix = self.providers[route.provider].prefix();
-        let prefix = prefix.map(|prefix| prefixed(ListKind::Templates, prefix, "")).unwrap_or_default();
-        let is_prefixed = **template != *route.own && uri.starts_with(&prefix);
-        let own = if is_prefixed { &uri[prefix.len()..] } else { uri };
-        Some(Route::unlisted(route.provider, own))
-    }
-
-    async fn by_reference(&self, asked: &RoutedRequest<'_>) -> CallResult {
-        let reference = asked.request.params.object("ref");
-        let reference =
-            reference.ok_or_else(|| RpcError::invalid_params("params.ref is missing or not an object"))?;
-        let (kind, member) = match reference.text("type").as_deref() {
-            Some("ref/prompt") => (ListKind::Prompts, "name"),
-            Some("ref/resource") => (ListKind::Templates, "uri"),
-            _ => return Err(RpcError::invalid_params("params.ref.type must be ref/prompt or ref/resource")),
-        };
-        let name = reference.required(member)?;
-        let route =
-            asked.merged.route(kind, &name).or_else(|| asked.merged.route(ListKind::Resources, &name));
-        let Some(route) = route else {
-            return Err(RpcError::invalid_params(format!("params.ref names an unknown {member} {name:?}")));
-        };
-        let mut own = reference.clone();
-        own.set(member, raw(&*route.own));
-        let mut request = asked.request.clone();
-        request.params.set("ref", own.to_raw());
-        self.ask(asked, route.provider, &request).await
     }
 
     async fn to_all(&self, asked: &RoutedRequest<'_>) -> CallResult {
@@ -342,12 +227,12 @@ impl Routes {
         Ok(RawObject::new().to_raw())
     }
 
-    async fn ask(&self, asked: &RoutedRequest<'_>, place: usize, request: &Request) -> CallResult {
+    pub(super) async fn ask(&self, asked: &RoutedRequest<'_>, place: usize, request: &Request) -> CallResult {
         let result = self.providers[place].serve(request, asked.caller, asked.responder).await?;
         Ok(self.tasks.shown(asked, place, with_links(self.providers[place].prefix(), result)))
     }
 
-    async fn forward(
+    pub(super) async fn forward(
         &self,
         asked: &RoutedRequest<'_>,
         route: &Route,
@@ -384,21 +269,6 @@ fn shown_contents(result: &RawJson, usual: &str, shown: &str) -> RawJson {
     members.to_raw()
 }
 
-/// One request on its way to a provider.
-pub(super) struct RoutedRequest<'a> {
-    merged: &'a Merged,
-    pub(super) request: &'a Request,
-    pub(super) caller: &'a Caller,
-    pub(super) responder: &'a Responder,
-}
-
-impl RoutedRequest<'_> {
-    /// Whether the provider in `place` has tasks for this caller's era.
-    pub(super) fn offers_tasks(&self, place: usize) -> bool {
-        self.merged.offers_tasks(place)
-    }
-}
-
 /// Whether the lists have the target of `request`, or it needs none.
 fn is_listed(merged: &Merged, request: &Request) -> bool {
     let has = |kind, member| {
@@ -410,10 +280,6 @@ fn is_listed(merged: &Merged, request: &Request) -> bool {
         Routing::Reference => false,
         Routing::All | Routing::Task | Routing::List(_) | Routing::Edge => true,
     }
-}
-
-fn is_not_found(fault: &RpcError) -> bool {
-    [code::RESOURCE_NOT_FOUND_LEGACY, code::INVALID_PARAMS, code::METHOD_NOT_FOUND].contains(&fault.code)
 }
 
 #[cfg(test)]
@@ -504,7 +370,7 @@ mod tests {
         }
     }
 
-    async fn ask(router: &Router, method: &str, params: &str) -> Result<String, i64> {
+    pub(super) async fn ask(router: &Router, method: &str, params: &str) -> Result<String, i64> {
         let text = format!(r#"{{"jsonrpc":"2.0","id":1,"method":"{method}","params":{params}}}"#);
         let Ok(Message::Request(request)) = parse(text.to_owned()) else { panic!("no request: {text}") };
         let (responder, _frames) = Responder::new(None, CancellationToken::new());

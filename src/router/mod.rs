@@ -13,12 +13,15 @@ mod names;
 #[cfg(test)]
 mod names_tests;
 mod owner;
+mod request;
+mod resolve;
 mod rewrite;
 #[allow(clippy::module_inception, reason = "it is the noun of the module")]
 mod router;
 mod task_ids;
 mod task_key;
 mod task_list;
+mod task_memory;
 #[cfg(test)]
 mod task_tests;
 

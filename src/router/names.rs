@@ -4,9 +4,9 @@
 //! and at any time, whatever upstreams are available. The node's own tools have none.
 
 use std::collections::BTreeSet;
+use std::sync::Arc;
 
-use super::dispatch::Routes;
-use crate::mcp::{Era, ListKind};
+use crate::mcp::{Catalog, ListKind};
 
 /// Longest name of a tool that the APIs of models take.
 const MODEL_NAME_MAX: usize = 64;
@@ -30,25 +30,18 @@ fn is_for_models(name: &str) -> bool {
     name.len() <= MODEL_NAME_MAX && name.bytes().all(|b| b.is_ascii_alphanumeric() || b"_-".contains(&b))
 }
 
-impl Routes {
-    /// Logs once which tools have names that the APIs of models reject.
-    pub(super) async fn warn_of_names(&self) {
-        let mut refused = BTreeSet::new();
-        for era in [Era::Legacy, Era::Modern] {
-            self.started(era).await;
-            let catalog = self.catalog(era);
-            let names = catalog.tools.items.iter().map(|tool| &tool.key);
-            refused.extend(names.filter(|name| !is_for_models(name)).cloned());
-        }
-        if let Some(first) = refused.first() {
-            let tools = refused.len();
-            tracing::warn!(
-                tools,
-                %first,
-                "a tool name is too long for many models: at most 64 letters, digits, _ and -. Set a \
-                 shorter upstream.prefix"
-            );
-        }
+/// Logs once which of the tools in `catalogs` have names that the APIs of models reject.
+pub(super) fn warn_of_names(catalogs: &[Arc<Catalog>]) {
+    let names = catalogs.iter().flat_map(|catalog| catalog.tools.items.iter()).map(|tool| &tool.key);
+    let refused: BTreeSet<_> = names.filter(|name| !is_for_models(name)).collect();
+    if let Some(first) = refused.first() {
+        let tools = refused.len();
+        tracing::warn!(
+            tools,
+            %first,
+            "a tool name is too long for many models: at most 64 letters, digits, _ and -. Set a \
+             shorter upstream.prefix"
+        );
     }
 }
 

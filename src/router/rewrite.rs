@@ -5,11 +5,11 @@
 
 use std::sync::Arc;
 
-use super::by_task::TaskMemory;
 use super::names::prefixed;
 use super::owner::Owner;
 use super::task_ids::Says;
 use super::task_key::Purpose;
+use super::task_memory::TaskMemory;
 use crate::mcp::{Caller, ListKind, Method, Names, RawJson, RawObject, raw};
 
 /// The names of one provider.

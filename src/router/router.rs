@@ -9,9 +9,9 @@ use std::time::Duration;
 use tokio::sync::{broadcast, watch};
 use tokio_util::sync::CancellationToken;
 
-use super::by_task::TaskMemory;
-use super::dispatch::Routes;
+use super::dispatch::{Routes, Shared};
 use super::task_key::TaskKey;
+use super::task_memory::TaskMemory;
 use crate::mcp::{Catalog, Era, Event, ListKind, Provider};
 use crate::telemetry::metrics::Register;
 
@@ -28,13 +28,6 @@ pub struct Router {
     start_wait: Duration,
     shared: Shared,
     stop: CancellationToken,
-}
-
-/// Parts that one set of providers hands on to the next.
-#[derive(Clone)]
-pub(super) struct Shared {
-    pub(super) tasks: Arc<TaskMemory>,
-    pub(super) figures: Arc<Register>,
 }
 
 impl Router {

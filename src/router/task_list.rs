@@ -5,9 +5,9 @@
 
 use super::by_task::Tasks;
 use super::created::Mine;
-use super::dispatch::RoutedRequest;
 use super::listing::PAGE_ITEMS_MAX;
 use super::owner::Owner;
+use super::request::RoutedRequest;
 use super::task_ids::Says;
 use super::task_key::Purpose;
 use crate::mcp::{CallResult, Era, Method, RawJson, RawObject, RpcError, code, raw};

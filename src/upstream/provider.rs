@@ -12,6 +12,7 @@ use super::failure::Failure;
 use super::permits::RequestPermit;
 use super::pool::connections::Connections;
 use super::pool::sessions::SessionConnections;
+use super::pool::single_call::call_in_own_session;
 use super::supervisor::supervise;
 use super::upstream_state::UpstreamState;
 use crate::api::Upstream;
@@ -106,9 +107,8 @@ impl UpstreamProvider {
             }
             if !catalogs.may_support(caller.era()) {
                 let parked = &connections.parked;
-                let called = Box::pin(bridge::call_in_own_session(
-                    sessions, parked, request, caller, responder, permit,
-                ));
+                let called =
+                    Box::pin(call_in_own_session(sessions, parked, request, caller, responder, permit));
                 return called.await.map_err(|failure| connections.state.error_of(method, failure));
             }
         }

@@ -14,7 +14,6 @@ use parking_lot::Mutex;
 use tokio::sync::{Notify, broadcast};
 use tokio_util::sync::CancellationToken;
 
-use super::bridge;
 use super::catalog::CatalogStore;
 use super::failure::{Failure, HttpRefusal};
 use super::health::{HealthCell, HealthSnapshot, UpstreamCounters};
@@ -31,6 +30,9 @@ use crate::util::timer::Deadline;
 
 /// Events that a reader may lag behind before it has to take it as "anything may have changed".
 const EVENTS_MAX: usize = 1_024;
+
+/// Features that do not work across the eras.
+const NOT_BRIDGED: [&str; 1] = ["tasks"];
 
 /// Different notes about one upstream that are logged.
 const NOTES_MAX: usize = 100;
@@ -322,8 +324,7 @@ impl UpstreamState {
         let spoken: Vec<&str> =
             eras.iter().filter(|(_, era)| self.catalogs.era_support(*era)).map(|(name, _)| *name).collect();
         let bridged = eras.iter().filter(|(name, _)| spoken.len() == 1 && !spoken.contains(name));
-        let missing =
-            bridged.map(|(name, _)| ((*name).to_owned(), bridge::MISSING.map(str::to_owned).into()));
+        let missing = bridged.map(|(name, _)| ((*name).to_owned(), NOT_BRIDGED.map(str::to_owned).into()));
         Upstream {
             missing: missing.collect(),
             name: self.name().to_owned(),

@@ -34,7 +34,8 @@ const HTTP: &[&str] = &["axum", "http", "hyper"];
 const KEPT_OUT: &[(&str, &[&str])] = &[("src/exchange", HTTP), ("src/net", HTTP)];
 
 /// Crates, and the folder in each whose files must not form an import circle.
-const ACYCLIC_FILES: &[(&str, &str)] = &[("raft/src/", "lib"), ("raft/peer/src/", "lib")];
+const ACYCLIC_FILES: &[(&str, &str)] =
+    &[("raft/src/", "lib"), ("raft/peer/src/", "lib"), ("src/", "admin"), ("src/", "router")];
 
 /// Crates of ours and whom each may import.
 const CRATES: &[(&str, &[&str])] = &[
@@ -172,7 +173,7 @@ fn modules(source: &str) -> circles::Modules {
 #[test]
 fn imports_form_no_circle() {
     let mut circles = Vec::new();
-    for source in ["raft/src/"] {
+    for source in ["raft/src/", "src/"] {
         circles.extend(circles::between_folders(&modules(source)));
     }
     for (source, folder) in ACYCLIC_FILES {

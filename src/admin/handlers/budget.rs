@@ -7,10 +7,9 @@ use axum::extract::State;
 use axum::http::StatusCode;
 use erlmcp_ledger::{Budget, CLUSTER_BUDGET, Command, Ledger, Tenant, WHOLE};
 
-use super::nodes;
-use super::nodes::{AdminRefusal, AdminReply, Order};
-use super::quota;
-use crate::admin::routes::Admin;
+use super::request;
+use super::request::{AdminRefusal, AdminReply, Order};
+use crate::admin::context::Admin;
 use crate::api::{BudgetEntry, BudgetNode, BudgetReport, Rate, SetBudget, UPSTREAM_BUDGET, WithNodes};
 use crate::telemetry::metrics::Group;
 
@@ -77,7 +76,7 @@ pub(crate) async fn set(
         }
     };
     let replica = &admin.source.replica;
-    let done = quota::put(replica, command).await;
+    let done = request::put(replica, command).await;
     tracing::info!(
         name = order.name,
         rate = order.rate.map(tracing::field::display),
@@ -85,7 +84,7 @@ pub(crate) async fn set(
         from,
         "operator changed a budget"
     );
-    let index = done.map_err(|error| nodes::refusal(&admin.source, &error))?;
-    let ledger = quota::wait_applied(&admin.source, index, "budget show").await?;
+    let index = done.map_err(|error| request::refusal(&admin.source, &error))?;
+    let ledger = request::wait_applied(&admin.source, index, "budget show").await?;
     Ok(Json(report(&admin, &ledger)))
 }

@@ -1,5 +1,8 @@
 //! Handlers of the admin requests under `/cluster`, one file for each resource.
 
 pub(super) mod budget;
+pub(super) mod limits;
 pub(super) mod nodes;
 pub(super) mod quota;
+pub(super) mod request;
+pub(super) mod upstreams;

@@ -4,31 +4,25 @@
 //! is applied. Never touches a connection: nodes follow the ledger by themselves.
 
 use std::sync::Arc;
-use std::time::Duration;
 
 use axum::Json;
 use axum::extract::State;
 use axum::http::StatusCode;
 use erlmcp_ledger::{Command, Ledger, Limits};
-use erlmcp_raft::{AdminError, ReplicaHandle};
 
-use super::nodes;
-use super::nodes::{AdminRefusal, AdminReply, Order};
-use crate::admin::quota;
-use crate::admin::routes::Admin;
+use super::request;
+use super::request::{AdminRefusal, AdminReply, Order};
+use crate::admin::context::Admin;
+use crate::admin::quota_report;
 use crate::admin::state::NodeState;
 use crate::api::{QuotaChange, QuotaReport, SetQuota, WithNodes};
 use crate::telemetry::metrics::Group;
-
-/// The longest wait for each command, and then for this node to apply it: three of them are within the time
-/// that the command line waits for an action.
-const STEP_TIME: Duration = Duration::from_secs(5);
 
 /// `GET /cluster/quota`.
 pub(crate) async fn show(State(admin): State<Arc<Admin>>) -> Json<WithNodes<QuotaReport>> {
     let replica = &admin.source.replica;
     let view = replica.view();
-    let here = quota::report(&view.ledger, &replica.renewed_ago_ms());
+    let here = quota_report::report(&view.ledger, &replica.renewed_ago_ms());
     // The report has its own list of nodes.
     Json(WithNodes { here, cluster: admin.source.nodes().sums(&[Group::Connections]), nodes: None })
 }
@@ -92,52 +86,21 @@ async fn carry_out(
     let mut index = 0;
     for command in commands.into_iter().flatten() {
         let name = command.name();
-        index = match put(&source.replica, command).await {
+        index = match request::put(&source.replica, command).await {
             Ok(written) => written,
-            Err(error) if index == 0 => return Err(nodes::refusal(source, &error)),
+            Err(error) if index == 0 => return Err(request::refusal(source, &error)),
             Err(error) => {
                 let why = format!("only a part was changed, and {name} failed: {error}");
-                return Err(nodes::unavailable(source, &why));
+                return Err(request::unavailable(source, &why));
             }
         };
     }
-    wait_applied(source, index, "quota show").await
-}
-
-/// The ledger once this node has applied the entry `index`. `command` shows it later.
-///
-/// # Errors
-/// The answer for an operator if that takes too long.
-pub(crate) async fn wait_applied(
-    source: &NodeState,
-    index: u64,
-    command: &str,
-) -> Result<Arc<Ledger>, AdminRefusal> {
-    let mut views = source.replica.views();
-    let applied = views.wait_for(|view| view.applied >= index);
-    match tokio::time::timeout(STEP_TIME, applied).await {
-        Ok(Ok(view)) => Ok(view.ledger.clone()),
-        Ok(Err(_)) | Err(_) => {
-            let why = format!(
-                "the change was made (log entry {index}), but this node has not applied it within {} ms; \
-                 check with: erlmcp-node {command}",
-                STEP_TIME.as_millis()
-            );
-            Err(nodes::unavailable(source, &why))
-        }
-    }
-}
-
-/// Puts one command to the ledger and returns its log index.
-pub(crate) async fn put(replica: &ReplicaHandle, command: Command) -> Result<u64, AdminError> {
-    let written = replica.propose_within(command, STEP_TIME).await?;
-    written.receipt.into_result()?;
-    Ok(written.index)
+    request::wait_applied(source, index, "quota show").await
 }
 
 /// The resulting change, with notices about its effects.
 fn change(before: &Limits, ledger: &Ledger) -> QuotaChange {
-    let (now, granted, in_use) = (ledger.limits(), ledger.granted(), quota::in_use(ledger));
+    let (now, granted, in_use) = (ledger.limits(), ledger.granted(), quota_report::in_use(ledger));
     let mut notices = Vec::new();
     if ledger.is_over() || in_use > now.connections.into() {
         notices.push(format!(

@@ -3,7 +3,7 @@
 mod parked;
 mod rounds;
 mod task;
-mod to_legacy;
+pub(super) mod to_legacy;
 mod to_modern;
 
 use std::sync::Arc;
@@ -12,14 +12,9 @@ use super::catalog::CatalogStore;
 use super::client::McpClient;
 use super::failure::Failure;
 use super::permits::RequestPermit;
-use super::pool::sessions::SessionConnections;
-use crate::mcp::{Caller, Era, Meta, RawJson, RawObject, Request, Responder, SessionPort};
+use crate::mcp::{Caller, Era, Meta, RawJson, RawObject, Request, Responder};
 
 pub(super) use parked::ParkedCalls;
-pub(super) use to_legacy::refusal;
-
-/// Features that do not work across the eras.
-pub(super) const MISSING: [&str; 1] = ["tasks"];
 
 /// A copy of `request` for the other era, with these `params`.
 fn with_params(request: &Request, params: RawObject) -> Request {
@@ -63,39 +58,5 @@ pub(super) async fn call(
             Box::pin(parked.serve(request, caller, responder, work)).await
         }
         Era::Legacy => Box::pin(rounds::call(client, request, caller, responder, permit)).await,
-    }
-}
-
-/// Serves a request of a modern client in a legacy session of its own, which ends with it.
-///
-/// # Errors
-/// The errors of [`call`], and a refusal if the upstream has too many sessions already.
-pub(super) async fn call_in_own_session(
-    sessions: &Arc<SessionConnections>,
-    parked: &Arc<ParkedCalls>,
-    request: &Request,
-    caller: &Caller,
-    responder: &Responder,
-    permit: RequestPermit,
-) -> Result<RawJson, Failure> {
-    let session: Arc<dyn SessionPort> = Arc::new(to_legacy::SingleCall::new(caller));
-    let end = SessionEnd { sessions: sessions.clone(), session };
-    let (translated, as_legacy) = (to_legacy::request(request), to_legacy::caller(caller));
-    let work = async move |responder: Responder| {
-        let answer = end.sessions.call(&end.session, &translated, &as_legacy, &responder, permit).await;
-        answer.map_err(Failure::Refused)
-    };
-    parked.serve(request, caller, responder, work).await
-}
-
-/// Ends a session, also if its client gives the call up.
-struct SessionEnd {
-    sessions: Arc<SessionConnections>,
-    session: Arc<dyn SessionPort>,
-}
-
-impl Drop for SessionEnd {
-    fn drop(&mut self) {
-        self.sessions.session_ended(self.session.key());
     }
 }

@@ -72,7 +72,7 @@ impl ParkedCalls {
     }
 
     /// Serves a request by `work`, which gets a responder that can ask. Returns its result, or the questions.
-    pub(super) async fn serve<F: Future<Output = Outcome> + Send + 'static>(
+    pub(crate) async fn serve<F: Future<Output = Outcome> + Send + 'static>(
         self: &Arc<ParkedCalls>,
         request: &Request,
         caller: &Caller,

@@ -18,7 +18,7 @@ use crate::upstream::catalog::CatalogStore;
 use crate::upstream::failure::Failure;
 
 /// The request without what a session has told the upstream already.
-pub(super) fn request(request: &Request) -> Request {
+pub(crate) fn request(request: &Request) -> Request {
     let mut params = request.params.clone();
     let meta = params.object("_meta");
     let mut kept = RawObject::new();
@@ -51,18 +51,8 @@ pub(super) fn needs_task(catalogs: &CatalogStore, request: &Request) -> bool {
 }
 
 /// The client as the legacy era knows it, but without a session.
-pub(super) fn caller(caller: &Caller) -> Caller {
+pub(crate) fn caller(caller: &Caller) -> Caller {
     Caller { version: LEGACY_LATEST, ..caller.clone() }
-}
-
-/// The error for a modern client whose upstream asks for what the client has not declared; `None` for a
-/// question that it takes, and for all other clients.
-pub(in crate::upstream) fn refusal(caller: &Caller, question: &Request) -> Option<RpcError> {
-    if caller.era() == Era::Modern || caller.session.is_some() {
-        return None;
-    }
-    let lacks = caller.capabilities.lacks(&question.method, question.params.text("mode").as_deref());
-    lacks.map(|required| RpcError::capability_missing(&required))
 }
 
 /// The outcome as the modern era has it. An error that sends the client to pages first becomes a question.
@@ -107,7 +97,7 @@ fn translated(request: &Request, error: RpcError) -> RpcError {
 }
 
 /// Session for one call of a client that has none.
-pub(super) struct SingleCall {
+pub(crate) struct SingleCall {
     key: String,
     log_level: Option<LogLevel>,
     ended: CancellationToken,
@@ -115,7 +105,7 @@ pub(super) struct SingleCall {
 
 impl SingleCall {
     /// A new one for a request of `caller`.
-    pub(super) fn new(caller: &Caller) -> SingleCall {
+    pub(crate) fn new(caller: &Caller) -> SingleCall {
         SingleCall { key: random::hex::<16>(), log_level: caller.log_level, ended: CancellationToken::new() }
     }
 }

@@ -21,7 +21,6 @@ use crate::mcp::{
     Caller, Era, Id, LogLevel, Meta, Method, Question, RawJson, RawObject, Request, Responder, RpcError,
     ServerRequestError, code, encode_error, encode_result,
 };
-use crate::upstream::bridge;
 use crate::upstream::failure::Failure;
 
 use super::{McpClient, question_tokens};
@@ -129,7 +128,7 @@ impl<'a> Forwarder<'a> {
                 let params = self.client.state.shown(self.caller, &method, params);
                 Ok(self.responder.notify(&method, &params.to_raw()).await?)
             }
-            Inbound::Request(question, open) => match bridge::refusal(self.caller, &question) {
+            Inbound::Request(question, open) => match refusal(self.caller, &question) {
                 Some(fault) => {
                     // Not awaited: the call is over.
                     self.client.transport.try_send(encode_error(&question.id, &fault));
@@ -253,4 +252,14 @@ pub(in crate::upstream) fn wants(caller: &Caller, params: &RawObject) -> bool {
         None => caller.log_level.is_some_and(|least| level.is_none_or(|level| level >= least)),
         Some(session) => session.log_level().is_none_or(|least| level.is_none_or(|level| level >= least)),
     }
+}
+
+/// The error for a modern client whose upstream asks for what the client has not declared; `None` for a
+/// question that it takes, and for all other clients.
+fn refusal(caller: &Caller, question: &Request) -> Option<RpcError> {
+    if caller.era() == Era::Modern || caller.session.is_some() {
+        return None;
+    }
+    let lacks = caller.capabilities.lacks(&question.method, question.params.text("mode").as_deref());
+    lacks.map(|required| RpcError::capability_missing(&required))
 }

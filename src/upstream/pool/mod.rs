@@ -2,4 +2,5 @@
 
 pub(super) mod connections;
 pub(super) mod sessions;
+pub(super) mod single_call;
 pub(super) mod subscriptions;

@@ -3,13 +3,10 @@
 use std::collections::BTreeMap;
 
 use axum::Json;
-use erlmcp_raft::ReplicaStatus;
 use serde_json::{Value, json};
 
-use super::state::NodeState;
 use crate::api::{Figures, InCluster, Latency, Member, NodeFigures, Sums, Upstream, WithNodes};
 use crate::telemetry::metrics::{Durations, Figure, Group, Kind, Report, Span, seconds};
-use crate::util::clock;
 
 /// Length of the time for which the percentiles of an upstream are shown.
 const UPSTREAM_SPAN: &str = "15m";
@@ -27,18 +24,9 @@ struct Node {
 }
 
 impl Nodes {
-    /// The members as `source` sees them now.
-    pub(super) fn now(source: &NodeState, replica: &ReplicaStatus) -> Nodes {
-        let (me, now_ms) = (replica.node, clock::monotonic_ms());
-        let report = |member: &Member| match member.id == me {
-            true => Some(source.report(replica)),
-            false => {
-                let heard = source.cluster.heard(member.id, now_ms);
-                heard.message.filter(|_| !heard.is_gone).map(|message| message.report.clone())
-            }
-        };
-        let members = source.members(replica).into_iter();
-        let all: Vec<Node> = members.map(|member| Node { report: report(&member), member }).collect();
+    /// From each member and its latest report, if it sends any.
+    pub(super) fn new(members: impl Iterator<Item = (Member, Option<Report>)>) -> Nodes {
+        let all: Vec<Node> = members.map(|(member, report)| Node { member, report }).collect();
         let mut sum = Report::default();
         all.iter().filter_map(|node| node.report.as_ref()).for_each(|report| sum.add(report));
         Nodes { all, sum }

@@ -100,5 +100,5 @@ fn waits_because(ledger: &Ledger, node: u64, share: &Share) -> Option<String> {
 }
 
 #[cfg(test)]
-#[path = "quota_tests.rs"]
+#[path = "quota_report_tests.rs"]
 mod tests;

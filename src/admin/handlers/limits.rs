@@ -1,0 +1,33 @@
+//! `/cluster/limits`: the addresses that this node has refused or blocked for their rates.
+
+use std::sync::Arc;
+
+use axum::Json;
+use axum::extract::State;
+use axum::http::StatusCode;
+
+use super::request::{AdminRefusal, AdminReply, Order};
+use crate::admin::context::Admin;
+use crate::api::{LimitsReport, Unblock};
+
+/// `GET /cluster/limits`: addresses that this node has refused or blocked for their rates.
+pub(crate) async fn show(State(admin): State<Arc<Admin>>) -> Json<LimitsReport> {
+    Json(admin.rates.as_ref().map(|rates| rates.report()).unwrap_or_default())
+}
+
+/// `POST /cluster/limits {"unblock":ADDRESS}`.
+pub(crate) async fn unblock(
+    State(admin): State<Arc<Admin>>,
+    Order(Unblock { unblock }, from): Order<Unblock>,
+) -> AdminReply<Unblock> {
+    let Ok(blocked) = unblock.parse() else {
+        return Err(AdminRefusal(StatusCode::BAD_REQUEST, format!("{unblock:?} is not an IP address")));
+    };
+    let done = admin.rates.as_ref().is_some_and(|rates| rates.unblock(blocked));
+    tracing::info!(%blocked, done, from, "operator unblocked an address");
+    if done {
+        Ok(Json(Unblock { unblock }))
+    } else {
+        Err(AdminRefusal(StatusCode::CONFLICT, format!("{blocked} is not blocked on this node")))
+    }
+}

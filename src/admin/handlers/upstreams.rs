@@ -1,0 +1,35 @@
+//! `/cluster/upstreams` and `/cluster/reload`: the upstreams of this node, and the reload that changes them.
+
+use std::sync::Arc;
+
+use axum::extract::State;
+use axum::http::{HeaderMap, StatusCode};
+use axum::{Extension, Json};
+
+use super::request::{AdminRefusal, AdminReply, Order, check_token};
+use crate::admin::context::Admin;
+use crate::admin::socket::ByOwner;
+use crate::api::{Reload, Reloaded, Upstream};
+
+/// `GET /cluster/upstreams`: with the causes of failures, which may hold output of programs.
+pub(crate) async fn show(
+    State(admin): State<Arc<Admin>>,
+    owner: Option<Extension<ByOwner>>,
+    headers: HeaderMap,
+) -> AdminReply<Vec<Upstream>> {
+    check_token(&admin, &headers, owner.is_some())?;
+    let nodes = admin.source.nodes();
+    Ok(Json(admin.source.upstreams.health().into_iter().map(|one| nodes.complete(one)).collect()))
+}
+
+/// `POST /cluster/reload {"dry_run":bool}`: this node reads its configuration again.
+pub(crate) async fn reload(
+    State(admin): State<Arc<Admin>>,
+    Order(Reload { dry_run }, from): Order<Reload>,
+) -> AdminReply<Reloaded> {
+    let done = (admin.reload)(dry_run);
+    if !dry_run {
+        tracing::info!(done = done.is_ok(), from, "operator reloaded the configuration");
+    }
+    done.map(Json).map_err(|why| AdminRefusal(StatusCode::CONFLICT, format!("nothing was changed: {why}")))
+}
