@@ -1,7 +1,7 @@
 #!/usr/bin/env python3
 """Measures what a call and an idle connection cost a node. Linux only; all traffic stays on loopback.
 
-  speed   rate, processor time and latency of 64 clients, beside the smallest possible server and proxy
+  speed   rate, CPU time and latency of 64 clients, beside the baseline server and proxy
   table   system calls, wakes, allocations, copied bytes and instructions of a call (needs valgrind, strace)
   idle    memory of idle connections of each kind, and the latency of the first call after a pause
 
@@ -39,7 +39,7 @@ def load(options, server, *pace, connections=64, seconds=2):
     """The report of the load generator. Without `pace` the clients call as fast as they can."""
     command = [options.load, "run", f"http://127.0.0.1:{server.port}", "--json", *(pace or ["--closed"])]
     command += ["--call", server.tool, "--pid", server.pid, "--payload", options.payload, "--era", options.era]
-    command += ["--connections", connections, "--duration", seconds, "--expect", "faults=0"]
+    command += ["--connections", connections, "--duration", seconds, "--expect", "errors=0"]
     done = subprocess.run(list(map(str, command)), capture_output=True, text=True)
     if done.returncode:
         sys.exit(f"the load generator failed:\n{done.stderr[-2000:]}")
@@ -71,17 +71,17 @@ def speed(options):
     for program in options.node:
         (rate, cpu_us, *_), own_us = full[program], full[program, "own"][1]
         yield {
-            "direct: calls a second": full["direct"][0],
-            "smallest proxy: part of the direct rate": full["proxy"][0] / full["direct"][0],
-            "smallest proxy: us of processor time a call": full["proxy"][1],
-            "through the node: calls a second": rate,
+            "direct: calls per second": full["direct"][0],
+            "baseline proxy: part of the direct rate": full["proxy"][0] / full["direct"][0],
+            "baseline proxy: µs CPU per call": full["proxy"][1],
+            "through the node: calls per second": rate,
             "through the node: part of the direct rate": rate / full["direct"][0],
-            "through the node: us of processor time a call": cpu_us,
-            "through the node: times the smallest proxy": cpu_us / full["proxy"][1],
-            "the node's own tool: us of processor time a call": own_us,
-            "the node's own tool: times the smallest server": own_us / full["http"][1],
-            f"through the node at {half_rate} a second: p50 in ms": half[program][2],
-            f"through the node at {half_rate} a second: p99 in ms": half[program][3],
+            "through the node: µs CPU per call": cpu_us,
+            "through the node: times the baseline proxy": cpu_us / full["proxy"][1],
+            "the node's own tool: µs CPU per call": own_us,
+            "the node's own tool: times the baseline server": own_us / full["http"][1],
+            f"through the node at {half_rate} per second: p50 in ms": half[program][2],
+            f"through the node at {half_rate} per second: p99 in ms": half[program][3],
         }
 
 
@@ -114,14 +114,14 @@ def table(options):
     for program in options.node:
         print(f"counting {program} ...", file=sys.stderr)
         with node(options.node[0]) as far, tempfile.TemporaryDirectory() as folder:
-            out, figures = pathlib.Path(folder, "out"), {}
+            out, results = pathlib.Path(folder, "out"), {}
             with node(program, far) as near:
                 before = wakes(near.pid)
                 calls = load(options, near)["requests"]
-                figures["wakes of a thread"] = (wakes(near.pid) - before) / calls
+                results["wakes of a thread"] = (wakes(near.pid) - before) / calls
                 with running(["strace", "-qfc", "-U", "calls", "-o", out, "-p", near.pid]):
                     calls = load(options, near)["requests"]
-                figures["system calls"] = int(re.search(r"(\d+) total", out.read_text())[1]) / calls
+                results["system calls"] = int(re.search(r"(\d+) total", out.read_text())[1]) / calls
 
             def counted(*tool):
                 """Calls and output of a short and of a long run. Their difference leaves out the start."""
@@ -132,13 +132,13 @@ def table(options):
 
             (few, short), (many, long) = counted("--tool=dhat", "--mode=copy", f"--dhat-out-file={out}")
             short, long = (sum(point["tb"] for point in json.loads(text)["pps"]) for text in (short, long))
-            figures["bytes copied"] = (long - short) / (many - few)
+            results["bytes copied"] = (long - short) / (many - few)
             tool = ["--tool=callgrind", "--compress-strings=no", f"--callgrind-out-file={out}"]
             (few, short), (many, long) = ((calls, read_profile(text)) for calls, text in counted(*tool))
-            figures["allocations"] = (long[1] - short[1]) / (many - few)
+            results["allocations"] = (long[1] - short[1]) / (many - few)
             modules = long[0] - short[0]
-            figures["instructions"] = modules.total() / (many - few)
-            yield figures | {f"  in {name}": count / (many - few) for name, count in modules.most_common(14)}
+            results["instructions"] = modules.total() / (many - few)
+            yield results | {f"  in {name}": count / (many - few) for name, count in modules.most_common(14)}
 
 
 CALL = message("tools/call", name="echo", arguments={"text": "hello"}, _meta=META)
@@ -197,18 +197,18 @@ def idle_kind(options, program, kind):
             clients.append(connect())
             KINDS[kind](clients[-1], other, session)
         time.sleep(options.settle)
-        figures = {f"{kind}: KB each": (memory_kb(server.pid) - before) / len(clients)}
+        results = {f"{kind}: KB each": (memory_kb(server.pid) - before) / len(clients)}
         if kind == "HTTP":
             first, active = [], []
             for number, client in enumerate(clients):
-                # The active one has called some milliseconds ago, so neither is in the processor's cache.
+                # The active one has called some milliseconds ago, so neither is in the CPU's cache.
                 for times, caller in [(first, client), (active, clients[max(number - 100, 0)])]:
                     began = time.perf_counter()
                     exchange(caller, CALL_BY_HTTP, "hello")
                     times.append(1e6 * (time.perf_counter() - began))
             for name, times in [("first call after the pause", first), ("call of an active client", active)]:
-                figures[f"  {name}: p99 in us"] = statistics.quantiles(times, n=100)[-1]
-        return figures
+                results[f"  {name}: p99 in us"] = statistics.quantiles(times, n=100)[-1]
+        return results
 
 
 def idle(options):
@@ -216,7 +216,7 @@ def idle(options):
     for program in options.node:
         with concurrent.futures.ThreadPoolExecutor(len(KINDS) if options.at_once else 1) as pool:
             kinds = list(pool.map(lambda kind: idle_kind(options, program, kind), KINDS))
-        yield {name: value for figures in kinds for name, value in figures.items()}
+        yield {name: value for results in kinds for name, value in results.items()}
 
 
 def main():
@@ -225,13 +225,13 @@ def main():
     add("what", choices=["speed", "table", "idle"])
     add("--node", type=path, action="append", help="a program to measure, one column each; the first is the upstream too")
     add("--load", type=path, default=RELEASE / "erlmcp-load", help="the load generator")
-    add("--payload", type=int, default=16, help="bytes of the text in each request and its answer (16)")
+    add("--payload", type=int, default=16, help="bytes of the text in each request and its response (16)")
     add("--era", choices=[MODERN, LEGACY], default=MODERN, help="protocol revision of the clients")
     add("--runs", type=int, default=5, help="speed: runs of 2 s, of which the median is shown (5)")
     add("--connections", type=int, default=10_000, help="idle: connections of each kind (10000)")
     add("--settle", type=float, default=13, help="idle: seconds for the allocator to return free memory (13)")
     add("--at-once", action="store_true", help="idle: all kinds at the same time, which disturbs the latencies")
-    add("--json", action="store_true", help="print the figures as JSON, one object for each program")
+    add("--json", action="store_true", help="print the metrics as JSON, one object for each program")
     options = parser.parse_args()
     if options.what == "table" and not (shutil.which("valgrind") and shutil.which("strace")):
         sys.exit("the table needs the programs valgrind and strace; install their packages")

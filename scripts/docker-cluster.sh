@@ -11,7 +11,7 @@
 #   ERLMCP_PUBLISH=127.0.0.1          address on this machine for the ports; others than this one can be reached from outside
 #   ERLMCP_PROXY_PORT=8000            MCP through HAProxy ...
 #   ERLMCP_HTTP_PORT=8080             second port with the same service, as used in the documentation
-#   ERLMCP_TCP_PORT=9100              plain TCP, one JSON message a line
+#   ERLMCP_TCP_PORT=9100              plain TCP, one JSON message per line
 #   ERLMCP_STATS_PORT=9001            HAProxy's statistics, /stats
 #   ERLMCP_SUBNET=172.25.0.0/24       network of the containers, a /24: node N is .N+1, HAProxy .10
 #   ERLMCP_PROJECT=erlmcp             prefix of container names
@@ -98,7 +98,7 @@ container() { printf '%s-node%s' "$project" "$1"; }
 need_engine() {
     command -v docker >/dev/null || die "Docker is missing: install Docker Engine with its compose plugin (https://docs.docker.com/engine/install/)"
     local said
-    said=$(docker version --format '{{.Server.Os}}' 2>&1) || die "the Docker engine does not answer: ${said##*$'\n'}
+    said=$(docker version --format '{{.Server.Os}}' 2>&1) || die "the Docker engine does not respond: ${said##*$'\n'}
     is it running, and may $(id -un) use it?  sudo systemctl start docker; sudo usermod -aG docker $(id -un)"
     if docker compose version >/dev/null 2>&1; then
         compose=(docker compose)
@@ -499,7 +499,7 @@ wait_proxy() {
     until answers "$host" "$ERLMCP_HTTP_PORT"; do
         if [[ $(state_of "$project-haproxy") != running ]] || ((SECONDS > deadline)); then
             last_lines "$project-haproxy"
-            die "HAProxy does not answer on $host:$ERLMCP_HTTP_PORT"
+            die "HAProxy does not respond on $host:$ERLMCP_HTTP_PORT"
         fi
         sleep 0.2
     done

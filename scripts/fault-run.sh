@@ -1,6 +1,6 @@
 #!/usr/bin/env bash
 # Breaks the nodes of a cluster at random while clients connect, call and change settings, and checks from outside that
-# the limit holds, that each answer is that of its request, and that no acknowledged change is lost. Needs root.
+# the limit holds, that each response is that of its request, and that no acknowledged change is lost. Needs root.
 #
 #   --minutes N   length (10)
 #   --seed S      repeats the choices of an earlier run; by default a new one, which is printed

@@ -4,12 +4,12 @@
 #
 #   --connections N   clients to hold (100000)
 #   --duration S      seconds to hold them (300)
-#   --rate N          requests a second of all clients together, or "max"; by default each sends one a minute
+#   --rate N          requests per second of all clients together, or "max"; by default each sends one a minute
 #   --mix             70 % by TCP, 10 % each by HTTP, WebSocket and HTTP with SSE, instead of TCP alone
 #   --crowded N       N of the nodes get all clients, until these are full (all)
 #   --more N          while they are held, N more clients try to connect, and must be refused
 #   --kill            after a third of the time kill a node; its clients have to connect again
-#   --floor           the same with the smallest possible servers instead of a cluster, to compare
+#   --floor           the same with the baseline servers instead of a cluster, to compare
 #
 #   ERLMCP_NODES=     number of nodes; by default as many as the limit of open files asks for, at least 4
 #   ERLMCP_BIN=       program of the nodes, with erlmcp-load beside it; if empty, both are built by scripts/build.sh
@@ -73,7 +73,7 @@ trap 'exit 130' INT TERM
 
 if [[ -n $floor ]]; then
     start_floors
-    say "$nodes of the smallest possible servers run"
+    say "$nodes of the baseline servers run"
 else
     start_cluster $((connections + beyond))
     say "$nodes nodes run; these settings differ from the defaults:"
@@ -102,7 +102,7 @@ for n in $(seq 1 "$crowded"); do
         targets+=("$scheme://127.0.0.1:$http") weights+=(1)
     done
 done
-words=(--connections "$connections" --duration "$duration" --expect faults=0)
+words=(--connections "$connections" --duration "$duration" --expect errors=0)
 if [[ -n $mix ]]; then
     printf -v weights '%s,' "${weights[@]}"
     words+=(--weights "${weights%,}")

@@ -69,7 +69,7 @@ def calls_of(case):
 
 
 def answer(text, revision, more_tools=0):
-    """The answer of an upstream server that speaks only `revision`; empty for a notification."""
+    """The response of an upstream server that speaks only `revision`; empty for a notification."""
     asked = json.loads(text)
     method, offer = asked["method"], {"capabilities": {"tools": {}}}
     if method == "tools/call":
@@ -168,8 +168,8 @@ def print_files(program):
 def main():
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
     parser.add_argument("--node", type=os.path.abspath, help="the program to count, in place of a new release build")
-    parser.add_argument("--json", action="store_true", help="print the figures as one JSON object")
-    parser.add_argument("--against", type=pathlib.Path, metavar="FILE", help="figures of another commit")
+    parser.add_argument("--json", action="store_true", help="print the metrics as one JSON object")
+    parser.add_argument("--against", type=pathlib.Path, metavar="FILE", help="metrics of another commit")
     parser.add_argument("--files", action="store_true", help="print the source files that a call runs through")
     parser.add_argument("--serve", action="store_true", help=argparse.SUPPRESS)
     options = parser.parse_args()
@@ -182,10 +182,10 @@ def main():
     if options.files:
         return print_files(program)
     total = lambda threads: sum(int(re.search(r"^totals: (\d+)", text, re.MULTILINE)[1]) for text in threads)
-    figures = {case: total(threads) // calls_of(case) for case, threads in profiles(program, CASES)}
+    results = {case: total(threads) // calls_of(case) for case, threads in profiles(program, CASES)}
     if options.json:
-        return print(json.dumps(figures))
-    for case, instructions in figures.items():
+        return print(json.dumps(results))
+    for case, instructions in results.items():
         change = f"  {100 * (instructions / before[case] - 1):+.1f} %" if case in before else ""
         print(f"{case:33} {instructions:>9,} instructions a call{change}")
 

@@ -52,7 +52,7 @@ prepare() {
     [[ -x $load ]] || die "$load is missing; build it with: scripts/build.sh erlmcp-load"
     directory=$(mktemp -d)
     base=${ERLMCP_PORT_BASE:-8080}
-    # The servers share the processors.
+    # The servers share the CPUs.
     threads=$(($(nproc) / nodes))
     ((threads > 0)) || threads=1
     servers=() floors=() has_cluster=""
@@ -78,7 +78,7 @@ start_cluster() {
 # Settings that differ from the defaults.
 settings() { "$ERLMCP_BIN" config show | awk 'NR > 1 && $NF !~ /default$/ { print $1 " = " $2 }'; }
 
-# Starts as many of the smallest possible servers as there are nodes, for the transport $1 (tcp or http). $floors has
+# Starts as many of the baseline servers as there are nodes, for the transport $1 (tcp or http). $floors has
 # their processes, and $floor_targets their addresses.
 start_floors() {
     local n address transport=${1:-tcp}

@@ -1,5 +1,5 @@
 #!/usr/bin/env bash
-# Measures a cluster, and compares it with the smallest possible servers in the same run. Without --target it starts a
+# Measures a cluster, and compares it with the baseline servers in the same run. Without --target it starts a
 # cluster of its own on this machine, and stops it at the end, also on Ctrl-C.
 #
 #   --quick              small sizes, about two minutes in all
@@ -10,15 +10,15 @@
 #   --compare OLD.json   show what changed since an earlier run
 #   --out DIR            where the results go (logs/benchmark)
 #
-#   throughput  the most requests a second
+#   throughput  the most requests per second
 #   latency     percentiles at half of that
 #   scaling     100 to 100,000 clients: how fast they are admitted, and what each costs
 #   sustained   100,000 clients for five minutes: is one lost?
 #   failure     the leader is killed, 20 times (--quick: once), then another node: time until another node leads, until
 #               the others have noticed it, until its clients are back, and until the whole limit can be used again
 #
-# Results: TIME.html for people, TIME.json for programs and --compare, TIME.csv with a line for each figure, and
-# TIME.log. Each figure is measured in turns with the smallest possible servers.
+# Results: TIME.html for people, TIME.json for programs and --compare, TIME.csv with a line for each metric, and
+# TIME.log. Each metric is measured in turns with the baseline servers.
 # Exit codes: 0 all targets are reached; 1 one is missed; 2 wrong usage; 3 it could not measure.
 # Examples: scripts/run-cluster-benchmark.sh --quick
 #           scripts/run-cluster-benchmark.sh --only latency --compare logs/benchmark/20261224-120000.json
@@ -90,7 +90,7 @@ finish() {
 trap finish EXIT
 trap 'exit 130' INT TERM
 
-# ask URL: what a node answers; empty if it does not.
+# ask URL: the response of a node; empty if it does not.
 ask() { curl --silent --fail --max-time 1 "$1" || true; }
 # Address of each node, by its number.
 urls=()
@@ -145,7 +145,7 @@ finished() {
         "$1" "$2" "$3" "$(tr -d '\n' <"$directory/report")" >>"$runs"
 }
 
-# measure TURNS BENCHMARK CLIENTS WORDS...: the same load on the smallest servers and on the cluster, in turns.
+# measure TURNS BENCHMARK CLIENTS WORDS...: the same load on the baseline servers and on the cluster, in turns.
 loaded="floor cluster"
 measure() {
     local benchmark=$2 count=$3 server to

@@ -25,7 +25,7 @@ fn run(dir: &Path, line: &str) -> (i32, String, String) {
     (status.code().unwrap(), text(stdout), text(stderr))
 }
 
-/// Answers every request with `body` until the test ends, and hands on what was asked.
+/// Responds to every request with `body` until the test ends, and hands on what was asked.
 fn node(status: &'static str, body: &'static str) -> (String, std::sync::mpsc::Receiver<String>) {
     let listener = TcpListener::bind("127.0.0.1:0").unwrap();
     let url = format!("http://{}", listener.local_addr().unwrap());
@@ -138,7 +138,7 @@ fn a_join_address_waits_for_the_first_start() {
 }
 
 #[test]
-fn status_draws_the_answer_of_a_node_and_json_prints_it_unchanged() {
+fn status_draws_the_response_of_a_node_and_json_prints_it_unchanged() {
     let dir = tempfile::tempdir().unwrap();
     let body = r#"{"cluster":{"name":"blue","formation":"forming 2/4","health":"ok"},"unknown":7}"#;
     let (url, _seen) = node("200 OK", body);
@@ -160,7 +160,7 @@ fn an_action_sends_the_token_and_prints_a_refusal() {
     let (url, seen) = node("409 Conflict", r#"{"error":"node 2 is the last voter"}"#);
     let (code, _, error) = run(dir.path(), &format!("remove --id 2 --dead --url {url} {TOKEN}"));
     assert_eq!(code, 1);
-    assert_eq!(error, format!("erlmcp-node: {url} answered 409: node 2 is the last voter\n"));
+    assert_eq!(error, format!("erlmcp-node: {url} responded with 409: node 2 is the last voter\n"));
     assert!(!error.contains(token.trim()));
     let request = seen.iter().find(|request| request.starts_with("POST")).unwrap();
     assert!(request.starts_with("POST /cluster/remove "), "{request}");
@@ -187,9 +187,9 @@ fn the_flag_now_is_sent_only_if_given() {
 fn the_limit_is_set_and_its_effects_are_printed() {
     let dir = tempfile::tempdir().unwrap();
     assert_eq!(run(dir.path(), "init --id 1").0, 0);
-    let answer = r#"{"connections_before":9,"connections":5,"lease_ms_before":30000,"lease_ms":8000,
+    let response = r#"{"connections_before":9,"connections":5,"lease_ms_before":30000,"lease_ms":8000,
         "granted":7,"in_use":6,"notices":["nobody is shed"]}"#;
-    let (url, seen) = node("200 OK", answer);
+    let (url, seen) = node("200 OK", response);
     let (code, said, _) =
         run(dir.path(), &format!("quota set --connections 5 --lease-ms 8000 --url {url} {TOKEN}"));
     let wanted = "limit 5 (was 9), lease 8 s (was 30 s); 7 granted and 6 in use now\nnobody is shed\n";
@@ -210,7 +210,7 @@ fn healthcheck_exits_0_when_ready_and_1_when_not_or_absent() {
     let gone = TcpListener::bind("127.0.0.1:0").unwrap().local_addr().unwrap();
     let (code, _, error) = run(dir.path(), &format!("healthcheck --url http://{gone}"));
     assert_eq!(code, 1);
-    assert!(error.contains(&format!("no node answers at http://{gone} (connection refused)")), "{error}");
+    assert!(error.contains(&format!("no node responds at http://{gone} (connection refused)")), "{error}");
 }
 
 #[test]

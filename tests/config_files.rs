@@ -7,7 +7,7 @@
 
 use std::path::{Path, PathBuf};
 
-use erlmcp::config::{self, Config, Key, Kind, Origin, Settings, Sources};
+use erlmcp::config::{self, Config, Key, Kind, Settings, Sources, ValueSource};
 use erlmcp_ledger::Limits;
 
 fn shipped(name: &str) -> PathBuf {
@@ -49,8 +49,8 @@ fn the_page_of_the_configuration_is_the_table_of_keys() {
 }
 
 #[test]
-fn the_page_of_the_metrics_is_the_table_of_figures() {
-    is_rendered("docs/metrics.md", &erlmcp::telemetry::metrics::Figure::document());
+fn the_page_of_the_metrics_is_the_table_of_metrics() {
+    is_rendered("docs/metrics.md", &erlmcp::telemetry::metrics::Metric::document());
 }
 
 #[test]
@@ -75,7 +75,7 @@ fn bench_toml_is_valid_and_changes_each_key_it_names() {
     let mut named = 0;
     for key in config::keys().filter(|key| !config::is_listed(key)) {
         let (value, origin) = bench.value(key.path).unwrap();
-        if *origin != Origin::Default {
+        if *origin != ValueSource::Default {
             named += 1;
             assert_ne!(value, default.value(key.path).unwrap().0, "{} is the default", key.path);
         }

@@ -4,7 +4,7 @@
 
 use std::sync::Arc;
 
-use erlmcp::telemetry::metrics::{Figure, Format, History, Register};
+use erlmcp::telemetry::metrics::{Format, History, Metric, Registry};
 
 fn memory_kb() -> u64 {
     let status = std::fs::read_to_string("/proc/self/status").unwrap();
@@ -13,23 +13,23 @@ fn memory_kb() -> u64 {
 }
 
 #[test]
-fn with_1000_tools_the_register_takes_8_mb_and_a_scrape_1_mb() {
+fn with_1000_tools_the_registry_takes_8_mb_and_a_scrape_1_mb() {
     let before_kb = memory_kb();
-    let (register, mut history) = (Arc::new(Register::default()), History::new(0));
+    let (registry, mut history) = (Arc::new(Registry::default()), History::new(0));
     for second in 1..=1_000_u64 {
-        for (figure, count) in
-            [(Figure::RequestDuration, 15), (Figure::UpstreamDuration, 20), (Figure::ToolDuration, 1_000)]
+        for (metric, count) in
+            [(Metric::RequestDuration, 15), (Metric::UpstreamDuration, 20), (Metric::ToolDuration, 1_000)]
         {
             for name in (0..count).filter(|name| second < 3 || name % 100 == 0) {
-                register
-                    .histogram(figure, &format!("a-name-of-usual-length-{name}"))
+                registry
+                    .histogram(metric, &format!("a-name-of-usual-length-{name}"))
                     .record(name * 700 + second);
             }
         }
-        history.sample(&register, second * 1_000);
+        history.sample(&registry, second * 1_000);
     }
     let memory_kb = memory_kb() - before_kb;
-    let bytes = Format::Prometheus.write(&register).len();
-    assert!(memory_kb <= 8_000, "register and history take {memory_kb} kB");
+    let bytes = Format::Prometheus.write(&registry).len();
+    assert!(memory_kb <= 8_000, "registry and history take {memory_kb} kB");
     assert!(bytes <= 1_000_000, "a scrape has {bytes} bytes");
 }

@@ -3,17 +3,17 @@ groups:
   - name: erlmcp
     rules:
       - alert: ErlmcpNodeGone
-        expr: max by (job) (erlmcp_nodes_gone) > 0
+        expr: max by (job) (erlmcp_nodes_unreachable) > 0
         for: 1m
         annotations:
-          summary: "Nodes that do not answer the others: {{ $value }}"
+          summary: "Nodes that do not respond to the others: {{ $value }}"
           action: "erlmcp-node status names them. Start them again, or remove them if they are lost for good."
       - alert: ErlmcpNoLeader
         expr: max by (job) (erlmcp_raft_has_leader) == 0
         for: 30s
         annotations:
-          summary: "The cluster has no leader, because too few voting nodes answer"
-          action: "Start the nodes that do not answer. Clients are served meanwhile, but limits and members cannot change."
+          summary: "The cluster has no leader, because too few voting nodes respond"
+          action: "Start the nodes that do not respond. Clients are served meanwhile, but limits and members cannot change."
       - alert: ErlmcpConnectionsNearLimit
         expr: sum by (job) (erlmcp_connections_open) / sum by (job) (erlmcp_connections_limit) > 0.9
         for: 5m
@@ -26,7 +26,7 @@ groups:
           reason!~"stopping|draining"}[5m])) > 1
         for: 5m
         annotations:
-          summary: "{{ $value | humanize }} connections or messages a second are refused: {{ $labels.reason }}"
+          summary: "{{ $value | humanize }} connections or messages per second are refused: {{ $labels.reason }}"
           action: "docs/refusals.md explains each reason."
       - alert: ErlmcpUpstreamDown
         expr: min by (job, upstream) (erlmcp_upstream_up) == 0

@@ -6,7 +6,7 @@ tests:
   - name: a healthy cluster has no alerts
     interval: 30s
     input_series:
-      - {series: 'erlmcp_nodes_gone{job="erlmcp",instance="a"}', values: 0x60}
+      - {series: 'erlmcp_nodes_unreachable{job="erlmcp",instance="a"}', values: 0x60}
       - {series: 'erlmcp_raft_has_leader{job="erlmcp",instance="a"}', values: 1x60}
       - {series: 'erlmcp_connections_open{job="erlmcp",instance="a",transport="http"}', values: 800x60}
       - {series: 'erlmcp_connections_limit{job="erlmcp",instance="a"}', values: 1000x60}
@@ -33,8 +33,8 @@ tests:
   - name: a node is gone, as one of the others sees it
     interval: 30s
     input_series:
-      - {series: 'erlmcp_nodes_gone{job="erlmcp",instance="a"}', values: 1x20}
-      - {series: 'erlmcp_nodes_gone{job="erlmcp",instance="b"}', values: 0x20}
+      - {series: 'erlmcp_nodes_unreachable{job="erlmcp",instance="a"}', values: 1x20}
+      - {series: 'erlmcp_nodes_unreachable{job="erlmcp",instance="b"}', values: 0x20}
     alert_rule_test:
       - {eval_time: 30s, alertname: ErlmcpNodeGone}
       - eval_time: 2m
@@ -42,7 +42,7 @@ tests:
         exp_alerts:
           - exp_labels: {job: erlmcp}
             exp_annotations:
-              summary: "Nodes that do not answer the others: 1"
+              summary: "Nodes that do not respond to the others: 1"
               action: erlmcp-node status names them. Start them again, or remove them if they are lost for good.
 
   - name: no node has a leader
@@ -58,7 +58,7 @@ tests:
           - exp_labels: {job: erlmcp}
             exp_annotations:
               summary: The cluster has no leader, because too few voting nodes answer
-              action: Start the nodes that do not answer. Clients are served meanwhile, but limits and members cannot change.
+              action: Start the nodes that do not respond. Clients are served meanwhile, but limits and members cannot change.
 
   - name: the connections of all nodes together are nearly used up
     interval: 30s
@@ -86,7 +86,7 @@ tests:
         exp_alerts:
           - exp_labels: {job: erlmcp, reason: limit_reached}
             exp_annotations:
-              summary: "2 connections or messages a second are refused: limit_reached"
+              summary: "2 connections or messages per second are refused: limit_reached"
               action: docs/refusals.md explains each reason.
 
   - name: an upstream is down on one of two nodes

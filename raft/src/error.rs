@@ -16,7 +16,7 @@ use crate::types::COMMAND_BYTES_MAX;
 pub enum RaftError {
     /// The identity file.
     #[error("identity {}: {problem}", path.display())]
-    Identity {
+    NodeIdentity {
         /// The file.
         path: PathBuf,
         /// Reason.
@@ -80,9 +80,9 @@ pub enum ProposeError {
         /// Time waited.
         waited: Duration,
     },
-    /// Proposed, but no answer arrived: the command may or may not have been written. Repeat only what is
+    /// Proposed, but no response arrived: the command may or may not have been written. Repeat only what is
     /// safe to do twice.
-    #[error("no answer within {} ms; the change may or may not have been made", waited.as_millis())]
+    #[error("no response within {} ms; the change may or may not have been made", waited.as_millis())]
     Unknown {
         /// Time waited.
         waited: Duration,
@@ -132,9 +132,9 @@ pub enum AdminError {
     /// No other voter can take over.
     #[error("no other voting node can take over")]
     NoSuccessor,
-    /// Too few voters answer to decide anything.
+    /// Too few voters respond to decide anything.
     #[error(
-        "nothing was changed: of the voting nodes {voters:?}, {silent:?} do not answer, so the cluster \
+        "nothing was changed: of the voting nodes {voters:?}, {silent:?} do not respond, so the cluster \
          cannot decide. Start or reconnect {} of them, then try again",
         silent.len().saturating_sub(voters.len().saturating_sub(1) / 2)
     )]

@@ -31,7 +31,7 @@ const STORE: &str = "store";
 
 /// Owner of a data directory.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Identity {
+pub struct NodeIdentity {
     format: u32,
     /// The cluster it belongs to.
     pub cluster_id: String,
@@ -66,12 +66,12 @@ pub enum Init {
     Renewed,
 }
 
-impl Identity {
+impl NodeIdentity {
     /// Makes the identity of a data directory, or finds that it is there already.
     ///
     /// # Errors
     /// [`RaftError::OtherIdentity`] when the directory belongs to another node or cluster,
-    /// [`RaftError::Identity`] when it cannot be read or written.
+    /// [`RaftError::NodeIdentity`] when it cannot be read or written.
     pub fn init(
         dir: &Path,
         node_id: NodeId,
@@ -132,12 +132,12 @@ impl Identity {
     /// Reads the identity of a data directory.
     ///
     /// # Errors
-    /// [`RaftError::Identity`] if there is none (run `init` first) or it cannot be read.
+    /// [`RaftError::NodeIdentity`] if there is none (run `init` first) or it cannot be read.
     pub fn open(dir: &Path) -> Result<Self, RaftError> {
         Self::read(dir)?.ok_or_else(|| problem(dir, "is missing; run `erlmcp-node init` first".to_owned()))
     }
 
-    /// Whether [`Identity::init`] was run for this directory.
+    /// Whether [`NodeIdentity::init`] was run for this directory.
     #[must_use]
     pub fn exists(dir: &Path) -> bool {
         dir.join(FILE).exists()
@@ -181,7 +181,7 @@ impl Identity {
 }
 
 /// Moves the store of a removed incarnation aside, so that the new one starts empty and no data is deleted.
-fn set_aside(dir: &Path, known: &Identity) -> Result<(), RaftError> {
+fn set_aside(dir: &Path, known: &NodeIdentity) -> Result<(), RaftError> {
     let old = dir.join(format!("{STORE}.removed-{}", known.incarnation));
     match fs::rename(dir.join(STORE), old) {
         Err(error) if error.kind() != std::io::ErrorKind::NotFound => {
@@ -192,18 +192,18 @@ fn set_aside(dir: &Path, known: &Identity) -> Result<(), RaftError> {
 }
 
 fn problem(dir: &Path, problem: String) -> RaftError {
-    RaftError::Identity { path: dir.join(FILE), problem }
+    RaftError::NodeIdentity { path: dir.join(FILE), problem }
 }
 
 /// The identity of a running replica, with the two marks it may set.
 #[derive(Debug, Clone)]
 pub(crate) struct IdentityKeeper {
     dir: Arc<PathBuf>,
-    identity: Arc<Mutex<Identity>>,
+    identity: Arc<Mutex<NodeIdentity>>,
 }
 
 impl IdentityKeeper {
-    pub(crate) fn new(dir: &Path, identity: Identity) -> Self {
+    pub(crate) fn new(dir: &Path, identity: NodeIdentity) -> Self {
         Self { dir: Arc::new(dir.to_owned()), identity: Arc::new(Mutex::new(identity)) }
     }
 
@@ -221,7 +221,7 @@ impl IdentityKeeper {
         self.identity.lock().voted
     }
 
-    fn mark(&self, set: impl FnOnce(&mut Identity) -> bool) -> Result<(), RaftError> {
+    fn mark(&self, set: impl FnOnce(&mut NodeIdentity) -> bool) -> Result<(), RaftError> {
         let mut identity = self.identity.lock();
         let mut marked = identity.clone();
         if !set(&mut marked) {
@@ -244,31 +244,34 @@ mod tests {
     #[test]
     fn init_twice_keeps_the_identity_and_another_id_is_refused() {
         let dir = tempfile::tempdir().unwrap();
-        let (first, outcome) = Identity::init(dir.path(), 1, true, &secret()).unwrap();
+        let (first, outcome) = NodeIdentity::init(dir.path(), 1, true, &secret()).unwrap();
         assert_eq!(outcome, Init::Made);
-        assert_eq!(Identity::init(dir.path(), 1, true, &secret()).unwrap(), (first.clone(), Init::Kept));
+        assert_eq!(NodeIdentity::init(dir.path(), 1, true, &secret()).unwrap(), (first.clone(), Init::Kept));
         assert!(matches!(
-            Identity::init(dir.path(), 2, false, &secret()),
+            NodeIdentity::init(dir.path(), 2, false, &secret()),
             Err(RaftError::OtherIdentity { .. })
         ));
         let other = ClusterSecret::from_text("another secret of another cluster").unwrap();
-        assert!(matches!(Identity::init(dir.path(), 1, true, &other), Err(RaftError::OtherIdentity { .. })));
-        assert_eq!(Identity::open(dir.path()).unwrap(), first);
+        assert!(matches!(
+            NodeIdentity::init(dir.path(), 1, true, &other),
+            Err(RaftError::OtherIdentity { .. })
+        ));
+        assert_eq!(NodeIdentity::open(dir.path()).unwrap(), first);
     }
 
     #[test]
     fn a_removed_node_gets_a_new_life_that_never_founds() {
         let dir = tempfile::tempdir().unwrap();
-        let (first, _) = Identity::init(dir.path(), 1, true, &secret()).unwrap();
-        fs::create_dir(Identity::store_dir(dir.path())).unwrap();
+        let (first, _) = NodeIdentity::init(dir.path(), 1, true, &secret()).unwrap();
+        fs::create_dir(NodeIdentity::store_dir(dir.path())).unwrap();
         let keeper = IdentityKeeper::new(dir.path(), first.clone());
         keeper.mark_voted().unwrap();
         keeper.mark_removed().unwrap();
-        assert!(Identity::open(dir.path()).unwrap().removed);
-        let (second, outcome) = Identity::init(dir.path(), 1, true, &secret()).unwrap();
+        assert!(NodeIdentity::open(dir.path()).unwrap().removed);
+        let (second, outcome) = NodeIdentity::init(dir.path(), 1, true, &secret()).unwrap();
         assert_eq!(outcome, Init::Renewed);
         assert_ne!(second.incarnation, first.incarnation);
         assert!(!second.founder && !second.voted && !second.removed);
-        assert!(!Identity::store_dir(dir.path()).exists());
+        assert!(!NodeIdentity::store_dir(dir.path()).exists());
     }
 }

@@ -14,8 +14,8 @@ use erlmcp_quota::{due, next_due_ms, recall};
 use crate::replica_inner::ReplicaInner;
 use crate::timing::COMMIT_TIME;
 
-/// The longest time until a new leader sees that it leads, and pause after a proposal that failed.
-const LOOK_PAUSE: Duration = Duration::from_millis(250);
+/// The longest time until a new leader sees that it leads, and backoff after a proposal that failed.
+const CHECK_INTERVAL: Duration = Duration::from_millis(250);
 
 /// Runs until the replica stops.
 pub(crate) async fn run(core: Arc<ReplicaInner>) {
@@ -25,9 +25,9 @@ pub(crate) async fn run(core: Arc<ReplicaInner>) {
         core.notes.lock().follow(&ledger, core.clock.uptime_ms());
         let is_done = !core.is_leader() || lead(&core, &ledger).await;
         let next_ms = next_due_ms(&ledger, &core.notes.lock());
-        let pause = next_ms.filter(|_| is_done).map_or(LOOK_PAUSE, |due_ms| {
+        let pause = next_ms.filter(|_| is_done).map_or(CHECK_INTERVAL, |due_ms| {
             let left = due_ms.saturating_sub(core.clock.uptime_ms()).max(1);
-            LOOK_PAUSE.min(Duration::from_millis(left))
+            CHECK_INTERVAL.min(Duration::from_millis(left))
         });
         // A view that is new must not make a failing proposal be repeated without a pause.
         tokio::select! {
@@ -44,13 +44,13 @@ async fn lead(core: &ReplicaInner, ledger: &Ledger) -> bool {
         let Ok(done) = core.propose_here(expire.clone(), COMMIT_TIME).await else {
             return false;
         };
-        if let (Ok(()), Command::Expire { node, session, .. }) = (done.receipt.into_result(), &expire) {
+        if let (Ok(()), Command::Expire { node, lease_id, .. }) = (done.receipt.into_result(), &expire) {
             let connections = ledger.shares().get(node).map(|share| share.granted.connections);
             tracing::info!(
                 node,
-                session,
+                lease_id,
                 connections,
-                "a node did not renew its quota in time: other \
+                "a node did not renew its share in time: other \
                 nodes can use its connections now"
             );
         }

@@ -26,7 +26,7 @@ mod write;
 
 pub use error::{AdminError, ProposeError, RaftError};
 pub use files::replace_file;
-pub use identity::{Identity, Init};
+pub use identity::{Init, NodeIdentity};
 pub use replica::{Replica, ReplicaOptions};
 pub use replica_inner::{Fatal, ReplicaHandle, ReplicaInner};
 pub use status::{Formation, PeerStatus, ReplicaStatus, Role, StoreStatus};

@@ -21,13 +21,13 @@ use tokio::task::JoinSet;
 use tokio_util::sync::CancellationToken;
 
 use crate::error::{AdminError, RaftError};
-use crate::identity::{Identity, IdentityKeeper};
+use crate::identity::{IdentityKeeper, NodeIdentity};
 use crate::membership::{elect, join, reconciler, transfer_leader};
 use crate::network::address_book::AddressBook;
-use crate::network::quorum::Majority;
+use crate::network::quorum::QuorumContact;
 use crate::network::raft_client::{Acknowledged, Network};
 use crate::replica_inner::{Fatal, ReplicaHandle, ReplicaInner};
-use crate::store::disk_full::Room;
+use crate::store::disk_full::DiskSpace;
 use crate::store::log_store::LogStore;
 use crate::store::state_machine::{Raft, StateMachine};
 use crate::timing::Timing;
@@ -49,10 +49,10 @@ const REASON_TIME: Duration = Duration::from_millis(300);
 /// Options with which a replica starts.
 #[derive(Debug)]
 pub struct ReplicaOptions {
-    /// The node's data directory, made by [`Identity::init`].
+    /// The node's data directory, made by [`NodeIdentity::init`].
     pub dir: PathBuf,
     /// Owner of the directory.
-    pub identity: Identity,
+    pub identity: NodeIdentity,
     /// Secret that makes this process a peer.
     pub secret: ClusterSecret,
     /// The peer port, bound.
@@ -120,9 +120,9 @@ impl Replica {
         }
         let keeper = IdentityKeeper::new(&options.dir, options.identity.clone());
         let store_closing = CancellationToken::new();
-        let room = Room::new(store_closing.clone());
-        let log = LogStore::open(store.clone(), keeper.clone(), room.clone())?;
-        let (machine, view) = StateMachine::open(store.clone(), room)?;
+        let space = DiskSpace::new(store_closing.clone());
+        let log = LogStore::open(store.clone(), keeper.clone(), space.clone())?;
+        let (machine, view) = StateMachine::open(store.clone(), space)?;
         if log.is_empty() && keeper.has_voted() || has_hole(&store, &log, &machine)? {
             return Err(RaftError::StoreLost { dir: options.dir, node: options.identity.node_id });
         }
@@ -144,7 +144,7 @@ impl Replica {
         let client = PeerClient::new(auth.clone());
         let book = AddressBook::new(view.clone(), options.known_peers);
         let config = Arc::new(options.timing.config(&options.identity.cluster_id)?);
-        let majority = Arc::new(Majority::new(clock));
+        let majority = Arc::new(QuorumContact::new(clock));
         let network = Network {
             client: client.clone(),
             book: book.clone(),
@@ -214,11 +214,11 @@ impl Replica {
             let handing = async {
                 tokio::select! {
                     handed = self.core.transfer_here(None) => handed,
-                    () = self.core.nobody_answers() => Err(AdminError::NoSuccessor),
+                    () = self.core.until_no_quorum() => Err(AdminError::NoSuccessor),
                 }
             };
-            match tokio::time::timeout(self.core.timing.hand_over, handing).await {
-                // Another node may send a command here before it knows the new leader. An answer refuses it
+            match tokio::time::timeout(self.core.timing.transfer_leadership, handing).await {
+                // Another node may send a command here before it knows the new leader. A response refuses it
                 // for certain; after a connection that just closed, the sender could not tell whether the
                 // command was written.
                 Ok(Ok(_)) => tokio::time::sleep(self.core.timing.heartbeat).await,
@@ -301,7 +301,7 @@ impl Deref for Replica {
 }
 
 fn open_store(options: &mut ReplicaOptions) -> Result<Store, RaftError> {
-    let dir = Identity::store_dir(&options.dir);
+    let dir = NodeIdentity::store_dir(&options.dir);
     if !Store::exists(&dir) {
         if options.identity.voted {
             return Err(RaftError::StoreLost { dir: options.dir.clone(), node: options.identity.node_id });

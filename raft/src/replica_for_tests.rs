@@ -6,12 +6,12 @@ use std::path::Path;
 use erlmcp_ledger::{Budget, Limits};
 use erlmcp_peer::{ClusterSecret, PeerRoutes};
 
-use crate::identity::Identity;
+use crate::identity::NodeIdentity;
 use crate::replica::ReplicaOptions;
 use crate::timing_for_tests::timing;
 
 /// A replica of the node `identity` with its data in `dir`, without other nodes.
-pub(crate) fn options(dir: &Path, identity: Identity, secret: &ClusterSecret) -> ReplicaOptions {
+pub(crate) fn options(dir: &Path, identity: NodeIdentity, secret: &ClusterSecret) -> ReplicaOptions {
     ReplicaOptions {
         dir: dir.to_owned(),
         identity,

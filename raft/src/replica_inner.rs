@@ -1,4 +1,4 @@
-//! Parts that a running replica shares: the consensus core, the view, the way to the others.
+//! Parts that a running replica shares: the consensus core, the view, the route to the others.
 //!
 //! Holds no decisions; those are in the files that use it. Handlers and tasks keep it in an `Arc`.
 
@@ -15,9 +15,9 @@ use openraft::async_runtime::WatchReceiver as _;
 use parking_lot::Mutex;
 use tokio::sync::{SetOnce, watch};
 
-use crate::identity::{Identity, IdentityKeeper};
+use crate::identity::{IdentityKeeper, NodeIdentity};
 use crate::network::address_book::AddressBook;
-use crate::network::quorum::Majority;
+use crate::network::quorum::QuorumContact;
 use crate::store::state_machine::Raft;
 use crate::timing::{COMMIT_TIME, Timing};
 use crate::types::Metrics;
@@ -25,7 +25,7 @@ use crate::view::View;
 use crate::write::renewals::RenewalQueue;
 
 /// Time between two requests to the same node that have nothing to do with Raft, in milliseconds. The last
-/// answer may be that old although all is well.
+/// response may be that old although all is well.
 const REQUESTS_MS: u64 = 1_000;
 
 /// Since when each node has been healthy (`true`) or silent, in milliseconds of our clock.
@@ -54,7 +54,7 @@ pub enum Fatal {
     /// This node founded a group although there was one.
     #[error(
         "node {node} has formed a second cluster with id {cluster_id}, because its data directory was new \
-         and no other node answered; but {elsewhere}. Stop this node and move its data directory away. \
+         and no other node responded; but {elsewhere}. Stop this node and move its data directory away. \
          While the other nodes run: `erlmcp-node init --id {node}`, then start it"
     )]
     SecondGroup {
@@ -78,7 +78,7 @@ pub type ReplicaHandle = Arc<ReplicaInner>;
 pub struct ReplicaInner {
     pub(crate) me: NodeTag,
     /// The identity at the start of this process. It has a new incarnation if the store was found damaged.
-    pub started_as: Identity,
+    pub started_as: NodeIdentity,
     /// The log was empty at the start: the group may be in its first formation.
     pub(crate) began_empty: bool,
     pub(crate) claim: MemberClaim,
@@ -105,7 +105,7 @@ pub struct ReplicaInner {
     pub(crate) join_warned: AtomicBool,
     /// Time of the last contact with a leader, in milliseconds of our clock; 0 is never.
     pub(crate) leader_heard_ms: AtomicU64,
-    pub(crate) majority: Arc<Majority>,
+    pub(crate) majority: Arc<QuorumContact>,
     pub(crate) since: Mutex<Since>,
     pub(crate) renewals: RenewalQueue,
     /// When the last renewal of each share was applied here.
@@ -167,8 +167,8 @@ impl ReplicaInner {
 
     /// Updates what is known of the majority from this node's own core.
     ///
-    /// Answers of Raft wait for the disks of the others. Where these are slow, the answers to other requests
-    /// show that a majority is there, as long as Raft gets one now and then.
+    /// Responses of Raft wait for the disks of the others. Where these are slow, the responses to other
+    /// requests show that a majority is there, as long as Raft gets one now and then.
     pub(crate) fn note_majority(&self, metrics: &Metrics) {
         self.majority.note_metrics(self.id(), metrics);
         let acked = metrics.last_quorum_acked.as_ref().filter(|_| metrics.state.is_leader());
@@ -176,12 +176,12 @@ impl ReplicaInner {
             return;
         }
         let voters = metrics.membership_config.membership().voter_ids().filter(|node| *node != self.id());
-        let mut answered: Vec<u64> = voters.map(|node| self.links().answered_ms(node)).collect();
-        answered.sort_unstable_by(|one, other| other.cmp(one));
+        let mut responded: Vec<u64> = voters.map(|node| self.links().responded_ms(node)).collect();
+        responded.sort_unstable_by(|one, other| other.cmp(one));
         // With this node they are a majority.
-        let needed = answered.len().div_ceil(2);
-        if let Some(at_ms) = needed.checked_sub(1).and_then(|last| answered.get(last)) {
-            self.majority.note_answer(self.clock.uptime_ms().saturating_sub(*at_ms + REQUESTS_MS));
+        let needed = responded.len().div_ceil(2);
+        if let Some(at_ms) = needed.checked_sub(1).and_then(|last| responded.get(last)) {
+            self.majority.note_response(self.clock.uptime_ms().saturating_sub(*at_ms + REQUESTS_MS));
         }
     }
 
@@ -220,8 +220,8 @@ impl ReplicaInner {
     }
 }
 
-impl From<&Identity> for NodeTag {
-    fn from(identity: &Identity) -> Self {
+impl From<&NodeIdentity> for NodeTag {
+    fn from(identity: &NodeIdentity) -> Self {
         Self { id: identity.node_id, incarnation: identity.incarnation }
     }
 }

@@ -13,24 +13,24 @@ use serde::Serialize;
 use crate::membership::admin::{LEAD, REMOVABLE};
 use crate::membership::join::{JOIN, REMOVED};
 use crate::network::hello::HELLO;
-use crate::network::quorum::MajorityWord;
+use crate::network::quorum::QuorumReport;
 use crate::network::raft_client::{APPEND, PRE_VOTE, SNAPSHOT, SnapshotMessage, TRANSFER, VOTE};
 use crate::replica_inner::ReplicaInner;
 use crate::types::{Snapshot, TypeConfig, Vote};
-use crate::write::forward::{PASS, Passed};
+use crate::write::forward::{FORWARD, Forwarded};
 use crate::write::propose::PROPOSE;
 
 /// Entries of about 2 MiB, or one of 16 KiB, with their log ids; JSON in JSON grows by its quotes.
 const APPEND_BYTES_MAX: usize = 8 * 1024 * 1024;
 
-/// A snapshot of 100,000 tenants has about 20 MiB.
+/// A snapshot of 100,000 budgets has about 20 MiB.
 const SNAPSHOT_BYTES_MAX: usize = 128 * 1024 * 1024;
 
 /// Commands, votes and requests to join.
 const SHORT_BYTES_MAX: usize = 64 * 1024;
 
 /// One of these with its path and its sender.
-const PASSED_BYTES_MAX: usize = SHORT_BYTES_MAX + 1024;
+const FORWARDED_BYTES_MAX: usize = SHORT_BYTES_MAX + 1024;
 
 /// Adds the routes of consensus to `routes`.
 pub(crate) fn add(routes: PeerRoutes, core: &Arc<ReplicaInner>) -> PeerRoutes {
@@ -44,53 +44,53 @@ pub(crate) fn add(routes: PeerRoutes, core: &Arc<ReplicaInner>) -> PeerRoutes {
         .post(JOIN, SHORT_BYTES_MAX, core, ReplicaInner::serve_join)
         .post(LEAD, SHORT_BYTES_MAX, core, ReplicaInner::serve_lead)
         .post(REMOVABLE, SHORT_BYTES_MAX, core, ReplicaInner::serve_removable)
-        .post(PASS, PASSED_BYTES_MAX, core, passed)
+        .post(FORWARD, FORWARDED_BYTES_MAX, core, forwarded)
         .post(HELLO, 0, core, |core, _| async move { Ok(to_body(&core.hello())) })
         .post(REMOVED, 0, core, ReplicaInner::serve_removed)
 }
 
 /// Takes a request that another member could not bring to the leader.
-async fn passed(core: Arc<ReplicaInner>, request: PeerRequest) -> PeerReply {
-    let passed: Passed = request.read()?;
-    let sender = passed.from.as_deref().map_or(Ok(request.from), str::parse);
+async fn forwarded(core: Arc<ReplicaInner>, request: PeerRequest) -> PeerReply {
+    let forwarded: Forwarded = request.read()?;
+    let sender = forwarded.from.as_deref().map_or(Ok(request.from), str::parse);
     let sender = sender.map_err(|()| PeerRefusal::unreadable("no sender"))?;
     if !core.is_leader() {
-        return core.pass_on(passed, sender).await;
+        return core.forward_once(forwarded, sender).await;
     }
-    let request = PeerRequest { from: sender, body: Bytes::from(passed.body.get().to_owned()) };
-    match passed.path.as_str() {
+    let request = PeerRequest { from: sender, body: Bytes::from(forwarded.body.get().to_owned()) };
+    match forwarded.path.as_str() {
         PROPOSE => core.serve_propose(request).await,
         JOIN => core.serve_join(request).await,
         LEAD => core.serve_lead(request).await,
         REMOVABLE => core.serve_removable(request).await,
-        _ => Err(PeerRefusal::new(StatusCode::NOT_FOUND, "no_route", "nothing to pass on")),
+        _ => Err(PeerRefusal::new(StatusCode::NOT_FOUND, "no_route", "nothing to forward")),
     }
 }
 
 async fn append(core: Arc<ReplicaInner>, request: PeerRequest) -> PeerReply {
     let message: AppendEntriesRequest<TypeConfig> = request.read()?;
     check_sender(&request, &message.vote)?;
-    let word = message.entries.is_empty().then(|| request.read::<MajorityWord>());
+    let report = message.entries.is_empty().then(|| request.read::<QuorumReport>());
     let (vote, committed) = (message.vote, message.leader_commit);
     let note = || {
         core.note_leader_heard();
-        if let Some(Ok(word)) = word {
-            core.majority.note_word(&vote, committed.as_ref(), word);
+        if let Some(Ok(report)) = report {
+            core.majority.note_report(&vote, committed.as_ref(), report);
         }
     };
-    // Record the contact with the leader first: the answer may wait for the disk.
+    // Record the contact with the leader first: the response may wait for the disk.
     let is_known = core.metrics().vote == vote;
     if is_known {
         note();
     }
-    let answer = core.raft.append_entries(message).await;
+    let response = core.raft.append_entries(message).await;
     // A deposed leader leads no node.
     if !is_known
-        && answer.as_ref().is_ok_and(|answer| !matches!(answer, AppendEntriesResponse::HigherVote(_)))
+        && response.as_ref().is_ok_and(|response| !matches!(response, AppendEntriesResponse::HigherVote(_)))
     {
         note();
     }
-    reply(answer)
+    reply(response)
 }
 
 async fn vote(core: Arc<ReplicaInner>, request: PeerRequest, is_pre_vote: bool) -> PeerReply {
@@ -103,8 +103,8 @@ async fn snapshot(core: Arc<ReplicaInner>, request: PeerRequest) -> PeerReply {
     let message: SnapshotMessage = request.read()?;
     check_sender(&request, &message.vote)?;
     let snapshot = Snapshot { meta: message.meta, snapshot: message.body.get().as_bytes().to_vec() };
-    let answer = core.raft.install_full_snapshot(message.vote, snapshot).await;
-    reply(answer.inspect(|_| core.note_leader_heard()))
+    let response = core.raft.install_full_snapshot(message.vote, snapshot).await;
+    reply(response.inspect(|_| core.note_leader_heard()))
 }
 
 async fn transfer(core: Arc<ReplicaInner>, request: PeerRequest) -> PeerReply {
@@ -120,7 +120,7 @@ fn check_sender(request: &PeerRequest, vote: &Vote) -> Result<(), PeerRefusal> {
     Err(PeerRefusal::new(StatusCode::FORBIDDEN, "other_voice", "a node may vote only in its own name"))
 }
 
-/// Raft answers with an error only after it has stopped.
-fn reply(answer: Result<impl Serialize, impl ToString>) -> PeerReply {
-    Ok(to_body(&answer.map_err(PeerRefusal::stopping)?))
+/// Raft responds with an error only after it has stopped.
+fn reply(response: Result<impl Serialize, impl ToString>) -> PeerReply {
+    Ok(to_body(&response.map_err(PeerRefusal::stopping)?))
 }

@@ -16,7 +16,7 @@ use crate::replica_inner::{Fatal, ReplicaInner};
 use crate::types::Metrics;
 use crate::view::View;
 
-/// Part that a node has in its group.
+/// Role in the Raft group.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize)]
 #[serde(rename_all = "snake_case")]
 pub enum Role {
@@ -26,7 +26,7 @@ pub enum Role {
     Follower,
     /// Candidate in an election.
     Candidate,
-    /// Follows without a vote, as a standby.
+    /// Follows without a vote.
     Learner,
     /// Not yet accepted by the cluster.
     Joining,
@@ -53,9 +53,9 @@ pub struct PeerStatus {
     pub draining: bool,
     /// Log entries it is behind; known on the leader only.
     pub lag: Option<u64>,
-    /// Milliseconds since it last answered; known on the leader only.
+    /// Milliseconds since it last responded; known on the leader only.
     pub last_contact_ms: Option<u64>,
-    /// Whether it answers. The leader knows this; without a leader, the voting nodes do.
+    /// Whether it responds. The leader knows this; without a leader, the voting nodes do.
     pub healthy: Option<bool>,
 }
 
@@ -97,7 +97,7 @@ pub struct ReplicaStatus {
     pub incarnation: Incarnation,
     /// The cluster.
     pub cluster_id: String,
-    /// Part that it has in its group.
+    /// Role in the Raft group.
     pub role: Role,
     /// Node that leads, if known.
     pub leader: Option<NodeId>,
@@ -123,12 +123,12 @@ pub struct ReplicaStatus {
     pub purged: u64,
     /// Committed entries not yet applied here.
     pub lag: u64,
-    /// A majority has answered the leader not long ago: see `majority_contact_ms`.
+    /// A majority has responded to the leader not long ago: see `majority_contact_ms`.
     pub quorum_ok: bool,
     /// Milliseconds since the last contact with the leader; 0 on the leader.
     pub leader_contact_ms: Option<u64>,
-    /// Milliseconds since a majority answered the leader, as reported by the leader; `None` if there was no
-    /// such answer since the start.
+    /// Milliseconds since a majority responded to the leader, as reported by the leader; `None` if there was
+    /// no such response since the start.
     pub majority_contact_ms: Option<u64>,
     /// Committed index at the first contact with a leader after the start. Until it has applied that, this
     /// node may know less than it once acknowledged. `None` before the first contact.
@@ -150,7 +150,7 @@ pub struct ReplicaStatus {
 /// Time after which a sync of the store counts as slow, in microseconds. Usual are 0.1 to 20 ms.
 const SLOW_US: u64 = 1_000_000;
 
-/// Time after which the disk counts as not answering, in microseconds.
+/// Time after which the disk counts as not responding, in microseconds.
 const HANGING_US: u64 = 5_000_000;
 
 impl ReplicaInner {
@@ -273,8 +273,8 @@ impl ReplicaInner {
         let peers = others.map(|(id, member)| {
             let contact = silent_for(metrics, *id);
             // Without a leader each voter asks the others for their vote.
-            let answered_ms = self.links().raft_answered_ms(*id);
-            let answers = answered_ms.is_some_and(|ms| self.clock.since(ms) < 2 * self.timing.silence());
+            let responded_ms = self.links().raft_responded_ms(*id);
+            let responses = responded_ms.is_some_and(|ms| self.clock.since(ms) < 2 * self.timing.silence());
             let is_asked = !quorum_ok && voters.contains(&self.id()) && voters.contains(id);
             PeerStatus {
                 id: *id,
@@ -288,7 +288,7 @@ impl ReplicaInner {
                 healthy: if is_leader {
                     Some(contact.is_some_and(|time| time < self.timing.silence()))
                 } else {
-                    is_asked.then_some(answers)
+                    is_asked.then_some(responses)
                 },
             }
         });

@@ -27,14 +27,14 @@ pub struct Timing {
     /// The longest wait for an operator's request to be carried out.
     pub operate: Duration,
     /// The longest wait of a leader that stops for its successor.
-    pub hand_over: Duration,
+    pub transfer_leadership: Duration,
     /// Time without any request from the others after which they cannot reach the leader, and it hands over.
     pub unheard: Duration,
-    /// The longest pause between two attempts to join.
-    pub join_pause: Duration,
+    /// The longest backoff between two attempts to join.
+    pub join_backoff: Duration,
     /// Time for which a learner must be healthy before it may vote; it need not wait while the cluster forms.
     pub promote_after: Duration,
-    /// Time for which a voter must be silent before a standby node replaces it.
+    /// Time for which a voter must be silent before a learner replaces it.
     pub replace_after: Duration,
     /// Interval at which the leader compares the membership with the ledger, besides every change.
     pub reconcile: Duration,

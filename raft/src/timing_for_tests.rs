@@ -15,10 +15,10 @@ pub(crate) fn timing() -> Timing {
         election_max: Duration::from_secs(3),
         propose: Duration::from_secs(60),
         operate: Duration::from_secs(60),
-        hand_over: Duration::from_secs(60),
+        transfer_leadership: Duration::from_secs(60),
         // Replicas without a node around them exchange no metrics, so their leader gets no regular requests.
         unheard: Duration::from_secs(3_600),
-        join_pause: Duration::from_secs(1),
+        join_backoff: Duration::from_secs(1),
         promote_after: Duration::from_secs(5),
         replace_after: Duration::from_secs(3_600),
         reconcile: Duration::from_millis(250),

@@ -8,14 +8,14 @@ use crate::admission::ClientRates;
 use crate::api::Reloaded;
 use crate::auth::host_check::HostCheck;
 
-/// Reads the configuration again; the error is its problem. True: only answer what would change.
+/// Reads the configuration again; the error is its problem. True: only report what would change.
 pub type Reload = Box<dyn Fn(bool) -> Result<Reloaded, String> + Send + Sync>;
 
 /// State shared by the routes.
 pub struct Admin {
     /// Source of the status.
     pub source: Arc<NodeState>,
-    /// Token that an order must carry.
+    /// Token that an admin request must carry.
     pub token: AdminToken,
     /// Checks who asks: a foreign page must not read `/cluster`.
     pub host_check: HostCheck,

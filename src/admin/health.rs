@@ -1,7 +1,7 @@
 //! Liveness and readiness.
 //!
-//! Alive: the process answers, whatever the state of the cluster. Ready: new clients may be sent here. A node
-//! without contact to the cluster is ready while one of the connections that it keeps is free.
+//! Alive: the process responds, whatever the state of the cluster. Ready: new clients may be sent here. A
+//! node without contact to the cluster is ready while one of the connections that it keeps is free.
 
 use std::fmt;
 
@@ -58,7 +58,7 @@ impl fmt::Display for NotReady {
         match self {
             NotReady::Stopping => f.write_str("stopping"),
             NotReady::Draining => f.write_str("draining; to end it run `erlmcp-node undrain`"),
-            NotReady::Joining(why) => write!(f, "not in the cluster yet: {why}"),
+            NotReady::Joining(reason) => write!(f, "not in the cluster yet: {reason}"),
             NotReady::Upstreams(names) => {
                 write!(f, "waiting for the first start of upstream {}", names.join(", "))
             }
@@ -73,18 +73,18 @@ impl fmt::Display for NotReady {
             NotReady::CatchingUp { applied, committed: Some(committed) } => {
                 write!(f, "catching up: {applied} of {committed} entries")
             }
-            NotReady::NoShare(None) => f.write_str("waiting for a quota of connections"),
+            NotReady::NoShare(None) => f.write_str("waiting for a share of connections"),
             NotReady::NoShare(Some(ms)) => write!(
                 f,
                 "waiting up to {} s until the connections of this node's former process are free",
                 ms.div_ceil(1000)
             ),
             NotReady::Replaced => f.write_str(
-                "another process runs as this node, with a copy of its data directory, and has its quota; \
+                "another process runs as this node, with a copy of its data directory, and has its share; \
                  `erlmcp-node status` on another node shows its address. Stop one of the two",
             ),
             NotReady::Unrenewed => f.write_str("no contact with the cluster for half of the lease"),
-            NotReady::Store(why) => write!(f, "store: {why}"),
+            NotReady::Store(reason) => write!(f, "store: {reason}"),
         }
     }
 }
@@ -118,8 +118,8 @@ impl Readiness {
         let is_listed = view.ledger.members().contains_key(&status.node);
         match status.role {
             Role::Joining => {
-                let why = status.join_problem.clone();
-                reasons.push(NotReady::Joining(why.unwrap_or_else(|| status.formation.text.clone())));
+                let reason = status.join_problem.clone();
+                reasons.push(NotReady::Joining(reason.unwrap_or_else(|| status.formation.text.clone())));
             }
             Role::Removed | Role::Failed => reasons.push(NotReady::Failed),
             // The node leads before the cluster is formed, and follows before it has read the list of
@@ -132,8 +132,8 @@ impl Readiness {
             }
         }
         if !status.store.healthy {
-            let why = status.store.problem.clone();
-            reasons.push(NotReady::Store(why.unwrap_or_else(|| "the disk accepts no writes".to_owned())));
+            let reason = status.store.problem.clone();
+            reasons.push(NotReady::Store(reason.unwrap_or_else(|| "the disk accepts no writes".to_owned())));
         }
         reasons
     }

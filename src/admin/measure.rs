@@ -1,4 +1,4 @@
-//! Figures that are not counted, but measured when they are read: the cluster, the store, the upstreams, the
+//! Metrics that are not counted, but measured when they are read: the cluster, the store, the upstreams, the
 //! process.
 
 use std::fs;
@@ -8,62 +8,62 @@ use erlmcp_raft::ReplicaStatus;
 use rustix::process::{Resource, getrlimit};
 
 use super::state::NodeState;
-use crate::telemetry::metrics::{Figure, Register};
+use crate::telemetry::metrics::{Metric, Registry};
 use crate::util::{clock, memory};
 
 impl NodeState {
-    /// All figures of this node, with the measured ones as they are now. To add one, declare it in
-    /// `src/telemetry/metrics/figure.rs` and set it here.
-    pub(super) fn measured(&self, replica: &ReplicaStatus) -> &Arc<Register> {
-        let figures = self.recorder.figures();
+    /// All metrics of this node, with the measured ones as they are now. To add one, declare it in
+    /// `src/telemetry/metrics/metric.rs` and set it here.
+    pub(super) fn measured(&self, replica: &ReplicaStatus) -> &Arc<Registry> {
+        let metrics = self.recorder.metrics();
         let gate = self.gate.in_numbers();
         let view = self.replica.view();
         let now_ms = clock::monotonic_ms();
-        let others = replica.peers.iter().filter(|peer| self.cluster.heard(peer.id, now_ms).is_gone);
+        let others = replica.peers.iter().filter(|peer| self.cluster.last_message(peer.id, now_ms).is_silent);
         let first_term = *self.first_term.get_or_init(|| replica.term);
-        for (figure, value) in [
-            (Figure::ConnectionsLimit, gate.share.into()),
-            (Figure::ClusterConnectionsLimit, view.ledger.limits().connections.into()),
-            (Figure::ConnectionsLimitExpires, gate.ends_in_ms.unwrap_or_default().saturating_mul(1000)),
-            (Figure::Nodes, view.ledger.members().len() as u64),
-            (Figure::NodesGone, others.count() as u64),
-            (Figure::Ready, self.reasons(replica, &view).is_empty().into()),
-            (Figure::HasLeader, replica.quorum_ok.into()),
-            (Figure::IsLeader, (replica.leader == Some(replica.node)).into()),
-            (Figure::RaftTerm, replica.term),
-            (Figure::RaftElections, replica.term - first_term),
-            (Figure::RaftCommitted, replica.committed),
-            (Figure::RaftApplied, replica.applied),
-            (Figure::RaftLag, replica.lag),
-            (Figure::StoreHealthy, replica.store.healthy.into()),
-            (Figure::StoreSize, replica.store.size_bytes),
-            (Figure::StoreSyncs, replica.store.fsync_count),
-            (Figure::StoreSyncLast, replica.store.fsync_last_us),
-            (Figure::StoreSyncMax, replica.store.fsync_max_us),
-            (Figure::StartTime, self.started_unix_ms.saturating_mul(1000)),
-            (Figure::CpuTime, clock::cpu_us()),
-            (Figure::Memory, memory::resident().unwrap_or_default()),
-            (Figure::OpenFiles, open_files().unwrap_or_default()),
-            (Figure::OpenFilesMax, getrlimit(Resource::Nofile).current.unwrap_or_default()),
+        for (metric, value) in [
+            (Metric::ConnectionsLimit, gate.share.into()),
+            (Metric::ClusterConnectionsLimit, view.ledger.limits().connections.into()),
+            (Metric::ConnectionsLimitExpires, gate.ends_in_ms.unwrap_or_default().saturating_mul(1000)),
+            (Metric::Nodes, view.ledger.members().len() as u64),
+            (Metric::NodesUnreachable, others.count() as u64),
+            (Metric::Ready, self.reasons(replica, &view).is_empty().into()),
+            (Metric::HasLeader, replica.quorum_ok.into()),
+            (Metric::IsLeader, (replica.leader == Some(replica.node)).into()),
+            (Metric::RaftTerm, replica.term),
+            (Metric::RaftElections, replica.term - first_term),
+            (Metric::RaftCommitted, replica.committed),
+            (Metric::RaftApplied, replica.applied),
+            (Metric::RaftLag, replica.lag),
+            (Metric::StoreHealthy, replica.store.healthy.into()),
+            (Metric::StoreSize, replica.store.size_bytes),
+            (Metric::StoreSyncs, replica.store.fsync_count),
+            (Metric::StoreSyncLast, replica.store.fsync_last_us),
+            (Metric::StoreSyncMax, replica.store.fsync_max_us),
+            (Metric::StartTime, self.started_unix_ms.saturating_mul(1000)),
+            (Metric::CpuTime, clock::cpu_us()),
+            (Metric::Memory, memory::resident().unwrap_or_default()),
+            (Metric::OpenFiles, open_files().unwrap_or_default()),
+            (Metric::OpenFilesMax, getrlimit(Resource::Nofile).current.unwrap_or_default()),
         ] {
-            figures.set(figure, value);
+            metrics.set(metric, value);
         }
         let refused = replica.turned_away;
         let reasons = [
-            ("unsigned", refused.strangers),
+            ("unsigned", refused.unauthenticated),
             ("wrong_signature", refused.unproven),
             ("nonces_full", refused.nonces_full),
         ];
-        figures.set_all(Figure::PeerRefused, reasons.map(|(reason, count)| (reason.to_owned(), count)));
-        figures.set_all(Figure::BuildInfo, [(env!("CARGO_PKG_VERSION").to_owned(), 1)]);
+        metrics.set_all(Metric::PeerRefused, reasons.map(|(reason, count)| (reason.to_owned(), count)));
+        metrics.set_all(Metric::BuildInfo, [(env!("CARGO_PKG_VERSION").to_owned(), 1)]);
         let upstreams = self.upstreams.health();
         let each = |value: fn(&crate::api::Upstream) -> u64| {
             upstreams.iter().map(move |upstream| (upstream.name.clone(), value(upstream))).collect::<Vec<_>>()
         };
-        figures.set_all(Figure::UpstreamUp, each(|upstream| (!upstream.is_broken()).into()));
-        figures.set_all(Figure::UpstreamCallsRunning, each(|upstream| upstream.running as u64));
-        figures.set_all(Figure::UpstreamRestarts, each(|upstream| upstream.restarts));
-        figures
+        metrics.set_all(Metric::UpstreamUp, each(|upstream| (!upstream.is_broken()).into()));
+        metrics.set_all(Metric::UpstreamCallsInFlight, each(|upstream| upstream.in_flight as u64));
+        metrics.set_all(Metric::UpstreamRestarts, each(|upstream| upstream.restarts));
+        metrics
     }
 }
 

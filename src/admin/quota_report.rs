@@ -41,14 +41,20 @@ pub(super) fn in_use(ledger: &Ledger) -> u64 {
 }
 
 fn no_share() -> NodeShare {
-    NodeShare { granted: Some(0), kept: Some(0), in_use: Some(0), wanted: Some(0), ..NodeShare::default() }
+    NodeShare {
+        granted: Some(0),
+        guaranteed: Some(0),
+        in_use: Some(0),
+        wanted: Some(0),
+        ..NodeShare::default()
+    }
 }
 
 fn row(ledger: &Ledger, node: u64, share: &Share, renewed_ago_ms: Option<u64>) -> NodeShare {
     let grace = grace_ms(ledger.limits(), share.lease_ms);
     NodeShare {
         granted: Some(share.granted.connections.into()),
-        kept: Some(share.kept.into()),
+        guaranteed: Some(share.guaranteed.into()),
         in_use: Some(share.in_use.connections.into()),
         wanted: Some(share.want.connections.into()),
         ceiling: Some(share.ceiling.into()),
@@ -59,7 +65,7 @@ fn row(ledger: &Ledger, node: u64, share: &Share, renewed_ago_ms: Option<u64>) -
             .zip(renewed_ago_ms)
             .filter(|_| !share.away)
             .map(|(grace, ago)| grace.saturating_sub(ago)),
-        waits_because: waits_because(ledger, node, share),
+        reason: reason(ledger, node, share),
         ..NodeShare::default()
     }
 }
@@ -76,7 +82,7 @@ fn state(ledger: &Ledger, node: u64) -> &'static str {
 }
 
 /// The reason why the next renewal of the node will not be granted more, although it wants more.
-fn waits_because(ledger: &Ledger, node: u64, share: &Share) -> Option<String> {
+fn reason(ledger: &Ledger, node: u64, share: &Share) -> Option<String> {
     let granted = share.granted.connections;
     if share.orphan || share.away || share.want.connections <= granted {
         return None;

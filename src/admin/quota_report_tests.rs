@@ -36,8 +36,8 @@ impl Log {
                 incarnation,
                 instance,
                 attempt,
-                previous_session: None,
-                kept: None,
+                previous_lease_id: None,
+                guaranteed: None,
                 ceiling,
                 nodes_expected,
             }));
@@ -62,7 +62,7 @@ impl Log {
     }
 
     fn limit(&mut self, connections: u32) {
-        self.apply(Command::SetLimit { tenant: None, connections: Some(connections) });
+        self.apply(Command::SetLimit { budget_name: None, connections: Some(connections) });
     }
 
     /// Node `node` keeps `held` connections, all in use, and wants `want` in total.
@@ -71,10 +71,10 @@ impl Log {
         let (held, want) = (Amount::of_connections(held), Amount::of_connections(want));
         let renewal = Renewal {
             node,
-            session: share.session,
+            lease_id: share.lease_id,
             seq: share.seq + 1,
             held,
-            kept: None,
+            guaranteed: None,
             in_use: held,
             want,
             budgets: BTreeMap::new(),
@@ -89,7 +89,7 @@ impl Log {
     }
 
     fn waits(&self, node: usize) -> Option<String> {
-        self.node(node).waits_because
+        self.node(node).reason
     }
 }
 
@@ -148,7 +148,7 @@ fn states_are_those_of_share_and_member() {
     assert_eq!(log.node(2).state, "draining");
     log.apply(Command::RemoveMember { node: 2, incarnation: None, dead: true, now: false });
     let orphan = log.node(2);
-    assert_eq!((orphan.state.as_str(), orphan.granted, orphan.waits_because), ("orphan", Some(200), None));
+    assert_eq!((orphan.state.as_str(), orphan.granted, orphan.reason), ("orphan", Some(200), None));
 }
 
 #[test]

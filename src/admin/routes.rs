@@ -57,15 +57,16 @@ async fn refuse_foreign(State(admin): State<Arc<Admin>>, request: Request, next:
     if is_owner || admin.host_check.check(request.uri(), request.headers()).is_ok() {
         return next.run(request).await;
     }
-    let why = "this Host or Origin is not allowed; allow it with http.allowed_hosts or http.allowed_origins";
-    request::AdminRefusal(StatusCode::FORBIDDEN, why.to_owned()).into_response()
+    let reason =
+        "this Host or Origin is not allowed; allow it with http.allowed_hosts or http.allowed_origins";
+    request::AdminRefusal(StatusCode::FORBIDDEN, reason.to_owned()).into_response()
 }
 
 async fn status(State(admin): State<Arc<Admin>>) -> Json<Status> {
     Json(admin.source.status())
 }
 
-/// Answers with a part of the status, and with the figures in `groups` of all nodes.
+/// Responds with a part of the status, and with the metrics in `groups` of all nodes.
 fn part<T: Serialize + 'static>(take: fn(Status) -> T, groups: &'static [Group]) -> MethodRouter<Arc<Admin>> {
     get(move |State(admin): State<Arc<Admin>>| async move {
         let (status, nodes) = admin.source.status_and_nodes();
@@ -73,7 +74,7 @@ fn part<T: Serialize + 'static>(take: fn(Status) -> T, groups: &'static [Group])
     })
 }
 
-/// Figures of this node for Prometheus, which adds nodes itself.
+/// Metrics of this node for Prometheus, which adds nodes itself.
 async fn metrics(State(admin): State<Arc<Admin>>, headers: HeaderMap) -> Response {
     let accepted =
         headers.get(header::ACCEPT).and_then(|accepted| accepted.to_str().ok()).unwrap_or_default();
@@ -93,7 +94,7 @@ async fn ready(State(admin): State<Arc<Admin>>, uri: Uri) -> Response {
         let starting = starting.iter().map(|name| format!("- upstream {name} is still starting\n"));
         return (StatusCode::OK, format!("ready\n{}", starting.collect::<String>())).into_response();
     }
-    let lines: String = reasons.iter().map(|why| format!("- {why}\n")).collect();
+    let lines: String = reasons.iter().map(|reason| format!("- {reason}\n")).collect();
     let tells_drain = uri.query().is_some_and(|query| query.split('&').any(|pair| pair == "drain=404"));
     let status = match reasons.iter().any(NotReady::is_leaving) {
         true if tells_drain => StatusCode::NOT_FOUND,

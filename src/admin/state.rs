@@ -12,28 +12,28 @@ use super::cluster_metrics::Nodes;
 use super::health::{NotReady, Readiness, is_draining};
 use crate::admission::Gate;
 use crate::api::{
-    ClusterPart, Connections, Health, Latency, Member, NodePart, Quota, Serving, Standing, State, Status,
-    Throughput, Upstream,
+    ClusterSummary, Connections, Health, Latency, Member, MemberRole, NodeSummary, Quota, Serving, State,
+    Status, Throughput, Upstream,
 };
-use crate::monitor::{ClusterFigures, Contact, FiguresMessage, Heard, Recorder};
+use crate::monitor::{ClusterMetrics, Contact, LastMessage, MetricsMessage, Recorder};
 use crate::telemetry::Collector;
-use crate::telemetry::metrics::{Figure, Group, History, Report, TOOL_ERROR};
+use crate::telemetry::metrics::{Group, History, Metric, Report, TOOL_ERROR};
 use crate::upstream::Upstreams;
 use crate::util::clock;
 
-/// Figures of the cluster and of each node in the status. Those of tools and upstreams would be too many.
+/// Metrics of the cluster and of each node in the status. Those of tools and upstreams would be too many.
 const IN_STATUS: &[Group] =
     &[Group::Messages, Group::Latency, Group::Connections, Group::Cluster, Group::Store, Group::Process];
 
 /// Everything that a status is made from.
 pub struct NodeState {
-    /// This node's part in the group.
+    /// This node's Raft replica.
     pub replica: ReplicaHandle,
     /// Counters of this node.
     pub recorder: Arc<Recorder>,
-    /// Figures of the other nodes.
-    pub cluster: ClusterFigures,
-    /// Former figures of this node, kept by [`NodeState::sample`].
+    /// Metrics of the other nodes.
+    pub cluster: ClusterMetrics,
+    /// Former metrics of this node, kept by [`NodeState::sample`].
     pub history: Mutex<History>,
     /// The first term that this node knew.
     pub first_term: OnceLock<u64>,
@@ -60,9 +60,9 @@ pub struct NodeState {
 }
 
 impl NodeState {
-    /// Keeps the figures for the rates; once a second.
+    /// Keeps the metrics for the rates; once a second.
     pub fn sample(&self) {
-        self.history.lock().sample(self.recorder.figures(), clock::monotonic_ms());
+        self.history.lock().sample(self.recorder.metrics(), clock::monotonic_ms());
     }
 
     /// The reasons why new clients should use another node; empty means ready. Health checks need only this.
@@ -99,21 +99,21 @@ impl NodeState {
         grace_ms(view.ledger.limits(), share.lease_ms).map(|grace_ms| grace_ms.saturating_sub(ago_ms))
     }
 
-    /// Sends all figures to a collector.
+    /// Sends all metrics to a collector.
     pub async fn send_metrics(&self, collector: &Collector) {
-        let figures = self.measured(&self.replica.status());
-        collector.send_metrics(figures, self.started_unix_ms, clock::unix_ms()).await;
+        let metrics = self.measured(&self.replica.status());
+        collector.send_metrics(metrics, self.started_unix_ms, clock::unix_ms()).await;
     }
 
-    /// All figures of this node now.
+    /// All metrics of this node now.
     pub(super) fn report(&self, replica: &ReplicaStatus) -> Report {
-        let (figures, now_ms) = (self.measured(replica), clock::monotonic_ms());
-        self.history.lock().report(figures, now_ms, self.started_unix_ms)
+        let (metrics, now_ms) = (self.measured(replica), clock::monotonic_ms());
+        self.history.lock().report(metrics, now_ms, self.started_unix_ms)
     }
 
     /// The message for the other nodes.
     #[must_use]
-    pub fn figures_message(&self) -> FiguresMessage {
+    pub fn metrics_message(&self) -> MetricsMessage {
         let replica = self.replica.status();
         let is_leader = replica.role == Role::Leader;
         let contact = |peer: &PeerStatus| {
@@ -121,7 +121,7 @@ impl NodeState {
             (peer.id, Contact { healthy, lag, last_contact_ms })
         };
         let contacts = replica.peers.iter().filter(|_| is_leader).map(contact).collect();
-        FiguresMessage { report: self.report(&replica), contacts, problems: replica.problems }
+        MetricsMessage { report: self.report(&replica), contacts, problems: replica.problems }
     }
 
     /// Problems of disks and links of all nodes, by their newest messages.
@@ -131,7 +131,8 @@ impl NodeState {
         let mut problems: Vec<String> =
             replica.problems.iter().map(|problem| line(replica.node, problem)).collect();
         for peer in &replica.peers {
-            let Heard { message: Some(message), is_gone: false, .. } = self.cluster.heard(peer.id, now_ms)
+            let LastMessage { message: Some(message), is_silent: false, .. } =
+                self.cluster.last_message(peer.id, now_ms)
             else {
                 continue;
             };
@@ -140,7 +141,7 @@ impl NodeState {
         problems
     }
 
-    /// The members and their figures now.
+    /// The members and their metrics now.
     pub(super) fn nodes(&self) -> Nodes {
         self.nodes_of(&self.replica.status())
     }
@@ -151,8 +152,8 @@ impl NodeState {
             let report = if member.id == replica.node {
                 Some(self.report(replica))
             } else {
-                let heard = self.cluster.heard(member.id, now_ms);
-                heard.message.filter(|_| !heard.is_gone).map(|message| message.report.clone())
+                let last_message = self.cluster.last_message(member.id, now_ms);
+                last_message.message.filter(|_| !last_message.is_silent).map(|message| message.report.clone())
             };
             (member, report)
         };
@@ -174,17 +175,17 @@ impl NodeState {
         let nodes = self.nodes_of(&replica);
         let members = nodes.members();
         let problems = self.problems(&replica);
-        let total = |figure| Some(self.recorder.figures().total(figure));
+        let total = |metric| Some(self.recorder.metrics().total(metric));
         let (limits, gate) = (view.ledger.limits(), self.gate.in_numbers());
         let status = Status {
-            cluster: ClusterPart {
+            cluster: ClusterSummary {
                 id: replica.cluster_id.clone(),
                 name: self.cluster_name.clone(),
                 formation: replica.formation.text.clone(),
                 health: health(&replica, &members, &problems),
                 sums: nodes.sums(IN_STATUS),
             },
-            node: NodePart {
+            node: NodeSummary {
                 id: replica.node,
                 role: replica.role.into(),
                 ready: not_ready_because.is_empty(),
@@ -204,19 +205,19 @@ impl NodeState {
             members,
             nodes: nodes.each(IN_STATUS),
             connections: Connections {
-                here: total(Figure::ConnectionsOpen),
+                here: total(Metric::ConnectionsOpen),
                 limit_here: Some(gate.share.into()),
-                kept_here: Some(gate.kept.into()),
+                guaranteed_here: Some(gate.guaranteed.into()),
                 share_ends_in_ms: gate.ends_in_ms,
                 cluster_limit: Some(limits.connections.into()),
-                total_here: total(Figure::ConnectionsAccepted),
-                refused_here: self.recorder.figures().by_label(Figure::ConnectionsRefused),
+                total_here: total(Metric::ConnectionsAccepted),
+                refused_here: self.recorder.metrics().by_label(Metric::ConnectionsRefused),
             },
             serving: Serving {
-                sessions: total(Figure::SessionsOpen),
-                sessions_displaced: total(Figure::SessionsDisplaced),
-                calls: total(Figure::CallsRunning),
-                refused: self.recorder.figures().by_label(Figure::MessagesRefused),
+                sessions: total(Metric::SessionsOpen),
+                sessions_evicted: total(Metric::SessionsEvicted),
+                calls: total(Metric::CallsInFlight),
+                refused: self.recorder.metrics().by_label(Metric::MessagesRefused),
             },
             throughput: self.throughput(),
             latency: self.latency(),
@@ -236,23 +237,23 @@ impl NodeState {
         (status, nodes)
     }
 
-    /// Time to answer a request since the start, for all methods together.
+    /// Response time of a request since the start, for all methods together.
     fn latency(&self) -> Latency {
-        Latency::of(&self.recorder.figures().durations(Figure::RequestDuration).values().sum())
+        Latency::of(&self.recorder.metrics().durations(Metric::RequestDuration).values().sum())
     }
 
     fn throughput(&self) -> Throughput {
-        let figures = self.recorder.figures();
-        let (received, sent) = (figures.total(Figure::MessagesReceived), figures.total(Figure::MessagesSent));
+        let metrics = self.recorder.metrics();
+        let (received, sent) = (metrics.total(Metric::MessagesReceived), metrics.total(Metric::MessagesSent));
         // Results of tools with isError are no errors of the protocol.
         let by_code =
-            figures.by_label(Figure::RequestsFailed).into_iter().filter(|(code, _)| code != TOOL_ERROR);
+            metrics.by_label(Metric::RequestsFailed).into_iter().filter(|(code, _)| code != TOOL_ERROR);
         let history = self.history.lock();
         Throughput {
             messages_total: Some(received + sent),
             messages_in: Some(received),
             messages_out: Some(sent),
-            faults: Some(by_code.map(|(_, count)| count).sum()),
+            errors: Some(by_code.map(|(_, count)| count).sum()),
             messages_per_second_1s: Some(history.messages_per_second(1)),
             messages_per_second_10s: Some(history.messages_per_second(10)),
             messages_per_second_1m: Some(history.messages_per_second(60)),
@@ -263,7 +264,7 @@ impl NodeState {
         let draining = is_draining(&self.replica.view(), replica.node);
         let own = Member {
             id: replica.node,
-            role: Standing::of(replica.voters.contains(&replica.node)),
+            role: MemberRole::of(replica.voters.contains(&replica.node)),
             state: own_state(replica.role, draining),
             draining,
             peer: Some(self.peer_address.clone()),
@@ -274,10 +275,10 @@ impl NodeState {
         };
         let leader = leader(replica);
         let now_ms = clock::monotonic_ms();
-        let of_leader = leader.map(|leader| self.cluster.heard(leader, now_ms));
+        let of_leader = leader.map(|leader| self.cluster.last_message(leader, now_ms));
         let peers = replica.peers.iter().map(|peer| {
-            let heard = self.cluster.heard(peer.id, now_ms);
-            peer_member(&completed(peer, &heard, of_leader.as_ref()), leader, heard.is_gone)
+            let last_message = self.cluster.last_message(peer.id, now_ms);
+            peer_member(&completed(peer, &last_message, of_leader.as_ref()), leader, last_message.is_silent)
         });
         let mut members: Vec<Member> = peers.chain([own]).collect();
         members.sort_by_key(|member| member.id);
@@ -299,23 +300,26 @@ fn own_state(role: Role, draining: bool) -> State {
 }
 
 /// `peer` with what only the leader knows, by its last message, or by that of the peer itself.
-fn completed(peer: &PeerStatus, heard: &Heard, of_leader: Option<&Heard>) -> PeerStatus {
-    let of_leader = of_leader.filter(|heard| !heard.is_gone);
-    let contact = of_leader.and_then(|heard| heard.message.as_ref()?.contacts.get(&peer.id).copied());
+fn completed(peer: &PeerStatus, last_message: &LastMessage, of_leader: Option<&LastMessage>) -> PeerStatus {
+    let of_leader = of_leader.filter(|last_message| !last_message.is_silent);
+    let contact =
+        of_leader.and_then(|last_message| last_message.message.as_ref()?.contacts.get(&peer.id).copied());
     let Contact { healthy, lag, .. } = contact.unwrap_or_default();
-    let own_lag = || heard.message.as_ref().map(|message| message.report.total(Figure::RaftLag));
+    let own_lag = || last_message.message.as_ref().map(|message| message.report.total(Metric::RaftLag));
     PeerStatus {
         healthy: peer.healthy.or(healthy),
         lag: peer.lag.or(lag).or_else(own_lag),
-        last_contact_ms: peer.last_contact_ms.or_else(|| heard.message.as_ref().map(|_| heard.silent_ms)),
+        last_contact_ms: peer
+            .last_contact_ms
+            .or_else(|| last_message.message.as_ref().map(|_| last_message.silent_ms)),
         ..peer.clone()
     }
 }
 
-fn peer_member(peer: &PeerStatus, leader: Option<u64>, is_gone: bool) -> Member {
+fn peer_member(peer: &PeerStatus, leader: Option<u64>, is_silent: bool) -> Member {
     let state = match peer {
-        // A node of an older version sends no figures.
-        _ if is_gone && peer.healthy != Some(true) => State::Gone,
+        // A node of an older version sends no metrics.
+        _ if is_silent && peer.healthy != Some(true) => State::Gone,
         _ if leader == Some(peer.id) => State::Leader,
         _ if peer.healthy == Some(false) => State::Unreachable,
         // Without a leader, a node has contact with voting nodes only.
@@ -326,7 +330,7 @@ fn peer_member(peer: &PeerStatus, leader: Option<u64>, is_gone: bool) -> Member 
     };
     Member {
         id: peer.id,
-        role: Standing::of(peer.voter),
+        role: MemberRole::of(peer.voter),
         state,
         draining: peer.draining,
         peer: Some(peer.peer_address.clone()),

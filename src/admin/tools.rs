@@ -57,7 +57,7 @@ impl Provider for NodeTools {
     }
 
     fn serve<'a>(&'a self, request: &'a Request, caller: &'a Caller, _: &'a Responder) -> Served<'a> {
-        Box::pin(std::future::ready(answer(request, caller.era(), || self.source.status())))
+        Box::pin(std::future::ready(respond(request, caller.era(), || self.source.status())))
     }
 
     fn notify(&self, _: &Notification, _: &Caller) {}
@@ -66,13 +66,13 @@ impl Provider for NodeTools {
 }
 
 fn catalog(is_gateway: bool) -> Catalog {
-    let mut offers = RawObject::new();
-    offers.set("logging", raw(&json!({})));
-    offers.set("tools", raw(&json!({ "listChanged": true })));
+    let mut capabilities = RawObject::new();
+    capabilities.set("logging", raw(&json!({})));
+    capabilities.set("tools", raw(&json!({ "listChanged": true })));
     if is_gateway {
-        offers.set("completions", raw(&json!({})));
-        offers.set("prompts", raw(&json!({ "listChanged": true })));
-        offers.set("resources", raw(&json!({ "listChanged": true, "subscribe": true })));
+        capabilities.set("completions", raw(&json!({})));
+        capabilities.set("prompts", raw(&json!({ "listChanged": true })));
+        capabilities.set("resources", raw(&json!({ "listChanged": true, "subscribe": true })));
     }
     let text =
         json!({ "type": "object", "properties": { "text": { "type": "string" } }, "required": ["text"] });
@@ -81,9 +81,13 @@ fn catalog(is_gateway: bool) -> Catalog {
         tool(ECHO, "Returns the given text. Use it to check the connection.", &text),
         tool(STATUS, "State of the cluster: health, leader, nodes and load.", &nothing),
         tool(MEMBERS, "Nodes of the cluster with their role and state.", &nothing),
-        tool(QUOTA, "Connection limit of the cluster, and connections of the node that answers.", &nothing),
+        tool(QUOTA, "Connection limit of the cluster, and connections of the responding node.", &nothing),
     ];
-    Catalog { offers: ServerCapabilities(offers), tools: List { version: 1, items }, ..Catalog::default() }
+    Catalog {
+        capabilities: ServerCapabilities(capabilities),
+        tools: List { version: 1, items },
+        ..Catalog::default()
+    }
 }
 
 fn tool(name: &str, description: &str, input_schema: &Value) -> Item {
@@ -97,7 +101,7 @@ fn tool(name: &str, description: &str, input_schema: &Value) -> Item {
 }
 
 /// Answers `request`. The node has no resources of its own, but declares them for its upstreams.
-fn answer(request: &Request, era: Era, status: impl FnOnce() -> Status) -> CallResult {
+fn respond(request: &Request, era: Era, status: impl FnOnce() -> Status) -> CallResult {
     match &request.method {
         Method::ToolsCall => call(&request.params, status),
         Method::SetLevel => Ok(RawObject::new().to_raw()),
@@ -121,8 +125,8 @@ fn call(params: &RawObject, status: impl FnOnce() -> Status) -> CallResult {
         ECHO => match arguments.get("text").filter(|text| text.text().is_some()) {
             Some(text) => text_result(text),
             None => {
-                let why = "invalid arguments: text is missing or not a string";
-                raw(&json!({ "content": content(why), "isError": true }))
+                let reason = "invalid arguments: text is missing or not a string";
+                raw(&json!({ "content": content(reason), "isError": true }))
             }
         },
         // For a model the sums over all nodes are enough.
@@ -153,11 +157,11 @@ mod tests {
     fn called(params: &Value) -> Result<Value, i64> {
         let status = || Status { leader: Some(7), ..Status::default() };
         let result = call(&RawObject::parse(&params.to_string()).unwrap(), status);
-        result.map(|result| serde_json::from_str(result.get()).unwrap()).map_err(|fault| fault.code)
+        result.map(|result| serde_json::from_str(result.get()).unwrap()).map_err(|error| error.code)
     }
 
     #[test]
-    fn every_listed_tool_answers_and_no_client_refuses_its_entry() {
+    fn every_listed_tool_responds_and_no_client_refuses_its_entry() {
         for item in catalog(true).tools.items {
             let checked = Item::check(ListKind::Tools, &item.raw).unwrap();
             assert_eq!(checked.raw.get(), item.raw.get(), "the entry had to be mended");
@@ -171,7 +175,7 @@ mod tests {
         let text = r#"{"jsonrpc":"2.0","id":1,"method":"resources/read","params":{"uri":"a://b"}}"#;
         let Ok(Message::Request(request)) = parse(text.to_owned()) else { panic!("it is a request") };
         for (era, code) in [(Era::Legacy, -32002), (Era::Modern, -32602)] {
-            assert_eq!(answer(&request, era, Status::default).unwrap_err().code, code);
+            assert_eq!(respond(&request, era, Status::default).unwrap_err().code, code);
         }
     }
 

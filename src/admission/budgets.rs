@@ -10,7 +10,7 @@ use crate::api::UPSTREAM_BUDGET;
 pub struct SharedBudget(Option<(Gate, String)>);
 
 impl SharedBudget {
-    /// The budget of requests to this upstream. `gate` has the node's part of it.
+    /// The budget of requests to this upstream. `gate` has the node's share of it.
     #[must_use]
     pub fn of_upstream(gate: &Gate, upstream: &str) -> SharedBudget {
         SharedBudget(Some((gate.clone(), format!("{UPSTREAM_BUDGET}{upstream}"))))

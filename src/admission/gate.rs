@@ -9,13 +9,13 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::Duration;
 
-use erlmcp_quota::{Action, Agent, Event, Identity, Lease, Permit, Readiness, Settings};
+use erlmcp_quota::{Action, Agent, Event, Lease, LeaseHolder, Permit, Readiness, Settings};
 use parking_lot::Mutex;
 use tokio::sync::Notify;
 use tokio_util::sync::CancellationToken;
 
 use crate::mcp::refusal::Refusal;
-use crate::telemetry::metrics::{Figure, Register};
+use crate::telemetry::metrics::{Metric, Registry};
 use crate::util::clock;
 
 /// Admits connections; a clone is the same gate.
@@ -23,7 +23,7 @@ use crate::util::clock;
 pub struct Gate(Arc<GateInner>);
 
 struct GateInner {
-    figures: Arc<Register>,
+    metrics: Arc<Registry>,
     state: Mutex<GateState>,
     /// The agent has work earlier than it reported last.
     wake: Notify,
@@ -67,7 +67,7 @@ impl Turn {
 /// The slot of one admitted connection. Dropping it frees the slot, so close the socket first.
 pub struct Slot {
     gate: Arc<GateInner>,
-    place: Mutex<Admission>,
+    index: Mutex<Admission>,
 }
 
 /// A permit, and the turn for which it is valid.
@@ -80,14 +80,14 @@ impl Slot {
     /// The time during which its connection is served.
     #[must_use]
     pub fn turn(&self) -> Arc<Turn> {
-        self.place.lock().turn.clone()
+        self.index.lock().turn.clone()
     }
 
     /// Asks whether the connection may stay although its turn is over; the turn that it has now.
     #[must_use]
     pub fn stay(&self) -> Option<Arc<Turn>> {
-        let mut place = self.place.lock();
-        let Admission { permit, turn } = &mut *place;
+        let mut index = self.index.lock();
+        let Admission { permit, turn } = &mut *index;
         let permit = permit.as_mut()?;
         let (stays, ended) = self.gate.step(|state, now_ms| {
             let stays = state.agent.stay(now_ms, permit);
@@ -103,7 +103,7 @@ impl Slot {
         stays
     }
 
-    /// Resolves when the connection is about to be closed, as there is no place for it any more. Its calls
+    /// Resolves when the connection is about to be closed, as there is no slot for it any more. Its calls
     /// are to be answered at once.
     pub async fn lost(&self) {
         loop {
@@ -126,7 +126,7 @@ impl Slot {
 
 impl Drop for Slot {
     fn drop(&mut self) {
-        if let Some(permit) = self.place.get_mut().permit.take() {
+        if let Some(permit) = self.index.get_mut().permit.take() {
             self.gate.step(|state, _| state.agent.release(permit));
         }
     }
@@ -177,7 +177,7 @@ pub struct Use {
     /// The most that this node can ever serve.
     pub ceiling: u32,
     /// Connections of the share that may stay open without contact to the cluster.
-    pub kept: u32,
+    pub guaranteed: u32,
     /// Milliseconds until the lease of the share ends; `None` without a lease.
     pub ends_in_ms: Option<u64>,
     /// Another process has the share.
@@ -187,9 +187,9 @@ pub struct Use {
 }
 
 impl Gate {
-    /// A gate without a share: it admits no clients until the agent has one. Refusals count in `figures`.
+    /// A gate without a share: it admits no clients until the agent has one. Refusals count in `metrics`.
     #[must_use]
-    pub fn new(settings: Settings, figures: Arc<Register>) -> Gate {
+    pub fn new(settings: Settings, metrics: Arc<Registry>) -> Gate {
         let mut state = GateState {
             agent: Agent::new(settings),
             ceiling: settings.ceiling,
@@ -201,13 +201,13 @@ impl Gate {
         state.follow();
         let has_budgets = AtomicBool::new(true);
         let (state, wake) = (Mutex::new(state), Notify::new());
-        Gate(Arc::new(GateInner { figures, state, wake, has_budgets }))
+        Gate(Arc::new(GateInner { metrics, state, wake, has_budgets }))
     }
 
     /// The gate of a server without a cluster: it always admits up to this number of connections.
     #[must_use]
     pub fn alone(connections: u32) -> Gate {
-        let identity = Identity {
+        let holder = LeaseHolder {
             node: 1,
             incarnation: Default::default(),
             instance: Default::default(),
@@ -215,7 +215,7 @@ impl Gate {
             nodes_expected: 1,
         };
         // Kept without any cluster.
-        Gate::new(Settings { identity, kept: connections, ceiling: connections }, Arc::default())
+        Gate::new(Settings { holder, guaranteed: connections, ceiling: connections }, Arc::default())
     }
 
     /// Admits a connection that has just been accepted.
@@ -226,11 +226,11 @@ impl Gate {
         let admitted = self.0.step(|state, now_ms| {
             let admitted = state.agent.admit(now_ms);
             let is_own_limit = state.agent.lease().in_use() >= state.ceiling;
-            let place = admitted.map(|permit| Admission { permit: Some(permit), turn: state.turn.clone() });
-            place.map_err(|refusal| (refusal, is_own_limit))
+            let index = admitted.map(|permit| Admission { permit: Some(permit), turn: state.turn.clone() });
+            index.map_err(|refusal| (refusal, is_own_limit))
         });
         match admitted {
-            Ok(place) => Ok(Slot { gate: self.0.clone(), place: Mutex::new(place) }),
+            Ok(index) => Ok(Slot { gate: self.0.clone(), index: Mutex::new(index) }),
             Err((erlmcp_quota::Refusal::Draining, _)) => Err(Refusal::Draining),
             Err((erlmcp_quota::Refusal::NoShare, _)) => Err(Refusal::NoShare),
             Err((erlmcp_quota::Refusal::ShareUsedUp, true)) => Err(Refusal::ConnectionsFull),
@@ -252,7 +252,7 @@ impl Gate {
     /// Counts a refused connection, but not while the node waits for its first share.
     pub fn count_refused(&self, refusal: Refusal) {
         if refusal != Refusal::NoShare || self.0.state.lock().has_begun {
-            self.0.figures.add_to(Figure::ConnectionsRefused, refusal.name(), 1);
+            self.0.metrics.add_to(Metric::ConnectionsRefused, refusal.name(), 1);
         }
     }
 
@@ -262,10 +262,10 @@ impl Gate {
         self.0.state.lock().turn.clone()
     }
 
-    /// Figures of the node.
+    /// Metrics of the node.
     #[must_use]
-    pub fn figures(&self) -> &Arc<Register> {
-        &self.0.figures
+    pub fn metrics(&self) -> &Arc<Registry> {
+        &self.0.metrics
     }
 
     /// Whether the slot of a connection that ends now could be reused: the share is valid and is not being
@@ -311,16 +311,16 @@ impl Gate {
         assert_eq!(self.poll().len(), 1, "an opening");
         let share = Amount::of_connections(0);
         let nothing = Grant {
-            session: 1,
+            lease_id: 1,
             seq: 0,
             share,
-            kept: 0,
+            guaranteed: 0,
             budgets: Default::default(),
             target: None,
             lease_ms: None,
         };
         let id = erlmcp_quota::RequestId::Open { attempt: 1 };
-        let _ = self.handle(Event::Answer(id, Ok(nothing)));
+        let _ = self.handle(Event::Response(id, Ok(nothing)));
     }
 
     /// Waits until [`Gate::poll`] has something to do.
@@ -352,7 +352,7 @@ impl Gate {
     #[must_use]
     pub fn in_numbers(&self) -> Use {
         let now_ms = clock::monotonic_ms();
-        let by_reason = self.0.figures.by_label(Figure::ConnectionsRefused);
+        let by_reason = self.0.metrics.by_label(Metric::ConnectionsRefused);
         let refused = [Refusal::LimitReached, Refusal::ConnectionsFull]
             .iter()
             .filter_map(|reason| by_reason.get(reason.name()))
@@ -363,7 +363,7 @@ impl Gate {
             share: lease.cap(),
             in_use: lease.in_use(),
             ceiling: state.ceiling,
-            kept: lease.kept(),
+            guaranteed: lease.guaranteed(),
             ends_in_ms: lease.deadline_ms().map(|end_ms| end_ms.saturating_sub(now_ms)),
             is_replaced: state.agent.readiness(now_ms) == Readiness::Replaced,
             refused,
@@ -394,20 +394,20 @@ mod tests {
 
     #[test]
     fn a_gate_without_a_share_admits_no_clients() {
-        let identity = Identity {
+        let holder = LeaseHolder {
             node: 1,
             incarnation: Default::default(),
             instance: Default::default(),
             start: 1,
             nodes_expected: 1,
         };
-        let gate = Gate::new(Settings { identity, kept: 0, ceiling: 9 }, Arc::default());
+        let gate = Gate::new(Settings { holder, guaranteed: 0, ceiling: 9 }, Arc::default());
         assert_eq!(gate.admit().err(), Some(Refusal::NoShare));
         assert_eq!(gate.readiness(), Readiness::NoShare);
     }
 
     #[tokio::test]
-    async fn connections_close_when_there_is_no_place_for_them_any_more() {
+    async fn connections_close_when_there_is_no_slot_for_them_any_more() {
         let gate = Gate::alone(2);
         let slot = gate.admit().unwrap();
         let turn = slot.turn();

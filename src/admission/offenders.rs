@@ -1,5 +1,5 @@
 //! Addresses that were refused for sending too much. Those that go on are blocked for a while: their new
-//! connections get no answer.
+//! connections get no response.
 //!
 //! Behind a proxy that is not named in `http.trusted_proxies` all clients have one address, so an address
 //! that forwards requests for others is never blocked.
@@ -112,7 +112,7 @@ impl Offenders {
         });
     }
 
-    /// Whether new connections of `address` get no answer.
+    /// Whether new connections of `address` get no response.
     pub(super) fn is_blocked(&self, address: IpAddr) -> bool {
         let now_ms = clock::monotonic_ms();
         now_ms < self.last_end_ms.load(Ordering::Relaxed)

@@ -1,4 +1,4 @@
-//! Rates of single clients: how many connections, messages, tool calls and subscriptions each may begin a
+//! Rates of single clients: how many connections, messages, tool calls and subscriptions each may begin per
 //! second.
 //!
 //! The library `governor` keeps them; no other file names it. A client is its user, or without credentials
@@ -116,13 +116,13 @@ pub struct TooFast {
 /// Why a new connection is not taken.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum TurnedAway {
-    /// Its address is blocked: it gets no answer.
+    /// Its address is blocked: it gets no response.
     Blocked,
     /// Its address opens connections faster than it may.
     TooFast,
 }
 
-/// New connections that a node accepts each second, from all clients together.
+/// New connections that a node accepts per second, from all clients together.
 pub struct AcceptRate(RateLimiter<NotKeyed, InMemoryState, DefaultClock>);
 
 impl AcceptRate {
@@ -135,7 +135,7 @@ impl AcceptRate {
 
     /// Counts a connection. The time to wait before the next is taken; further ones wait in the listen queue.
     #[must_use]
-    pub fn pause(&self) -> Option<Duration> {
+    pub fn delay(&self) -> Option<Duration> {
         let not_until = self.0.check().err()?;
         Some(not_until.wait_time_from(self.0.clock().now()))
     }
@@ -226,7 +226,7 @@ impl ClientRates {
         self.offenders.unblock(address_block(address.to_canonical()))
     }
 
-    /// Counts a message of a client. Answers to questions are free.
+    /// Counts a message of a client. Responses to server requests are free.
     ///
     /// # Errors
     /// The limit that it exceeds.

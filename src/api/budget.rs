@@ -30,26 +30,26 @@ pub struct BudgetEntry {
     pub rate: Rate,
     /// Requests at once after a pause.
     pub burst: u32,
-    /// Whether the node that answers has this upstream.
+    /// Whether the responding node has this upstream.
     pub configured: bool,
     /// Requests of the last 10 s that were let through, by all nodes together.
     pub used_10s: u64,
-    /// The parts of the nodes.
+    /// The shares of the nodes.
     pub nodes: Vec<BudgetNode>,
 }
 
-/// The part that a node has of a budget. Parts follow the demand.
+/// The share that a node has of a budget. Shares follow the demand.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct BudgetNode {
     /// The node.
     pub node: u64,
-    /// Part of the rate, in percent.
+    /// Share of the rate, in percent.
     pub percent: u32,
     /// Requests of the last 10 s that it let through.
     pub used_10s: u32,
 }
 
-/// Answer to `GET /cluster/budget`.
+/// Response to `GET /cluster/budget`.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct BudgetReport {

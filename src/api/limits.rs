@@ -6,13 +6,13 @@ use serde::{Deserialize, Serialize};
 
 use super::since::since;
 
-/// Answer to `GET /cluster/limits`, of the node that answers.
+/// Response to `GET /cluster/limits`, of the responding node.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct LimitsReport {
     /// Whether the node applies them (`limits.enabled`).
     pub enabled: bool,
-    /// Addresses whose new connections get no answer.
+    /// Addresses whose new connections get no response.
     pub blocked: Vec<BlockedAddress>,
     /// Addresses with most refusals, at most ten.
     pub refused: Vec<RefusedAddress>,

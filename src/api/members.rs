@@ -1,9 +1,9 @@
-//! The members of the group, as the node that answers sees them.
+//! The members of the group, as the responding node sees them.
 
 use serde::{Deserialize, Serialize};
 
 use super::since::since;
-use super::words::{Standing, State};
+use super::states::{MemberRole, State};
 
 /// One member of the group.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
@@ -12,7 +12,7 @@ pub struct Member {
     /// Its id.
     pub id: u64,
     /// Whether it votes.
-    pub role: Standing,
+    pub role: MemberRole,
     /// State it is in now.
     pub state: State,
     /// Whether an operator has drained it.
@@ -21,15 +21,15 @@ pub struct Member {
     pub peer: Option<String>,
     /// Address at which clients reach it.
     pub http: Option<String>,
-    /// Whether it answers the leader; of the node that answers, whether its store takes writes.
+    /// Whether it responds to the leader; of the responding node, whether its store takes writes.
     pub healthy: Option<bool>,
     /// Log entries it is behind.
     pub lag: Option<u64>,
-    /// Milliseconds since it last answered the leader, or sent a message to the node that answers.
+    /// Milliseconds since it last responded to the leader, or sent a message to the responding node.
     pub last_contact_ms: Option<u64>,
 }
 
-/// The answer of `/cluster/members`.
+/// The response of `/cluster/members`.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct Members {
     /// All nodes of the cluster.

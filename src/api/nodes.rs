@@ -1,14 +1,14 @@
-//! Figures of all nodes of the cluster, one by one and in sum.
+//! Metrics of all nodes of the cluster, one by one and in sum.
 
 use serde::{Deserialize, Serialize};
 use serde_json::{Map, Value};
 
-use super::words::State;
+use super::states::State;
 
-/// Figures under their names in `/metrics`, without `erlmcp_`. Those with a label are objects.
-pub type Figures = Map<String, Value>;
+/// Metrics under their names in `/metrics`, without `erlmcp_`. Those with a label are objects.
+pub type MetricValues = Map<String, Value>;
 
-/// An answer of one node, with the figures of the others.
+/// A response of one node, with the metrics of the others.
 #[derive(Clone, Debug, Serialize)]
 pub struct WithNodes<T> {
     /// The part that there is of this node alone.
@@ -18,35 +18,35 @@ pub struct WithNodes<T> {
     pub cluster: Sums,
     /// Each node; absent where `here` has them.
     #[serde(skip_serializing_if = "Option::is_none")]
-    pub nodes: Option<Vec<NodeFigures>>,
+    pub nodes: Option<Vec<NodeMetrics>>,
 }
 
 /// Sums over the nodes of the cluster.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct Sums {
-    /// Nodes whose figures are unknown: they are not in the sums.
+    /// Nodes whose metrics are unknown: they are not in the sums.
     pub missing_nodes: Vec<u64>,
     /// The sums.
     #[serde(flatten)]
-    pub figures: Figures,
+    pub metrics: MetricValues,
 }
 
 /// One node of the cluster.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 #[serde(default)]
-pub struct NodeFigures {
+pub struct NodeMetrics {
     /// Its id.
     pub node: u64,
-    /// Its state. A node that is `gone` has no figures.
+    /// Its state. A node that is `gone` has no metrics.
     pub state: State,
     /// Milliseconds since its last message.
     pub last_contact_ms: Option<u64>,
     /// Calendar time of its start, in milliseconds since 1970. Its counters began at 0 then.
     pub started_at_unix_ms: Option<u64>,
-    /// Its figures.
+    /// Its metrics.
     #[serde(flatten)]
-    pub figures: Figures,
+    pub metrics: MetricValues,
 }
 
 /// Time of the rates and percentiles that people see.
@@ -55,15 +55,15 @@ const SHOWN_SPAN: &str = "1m";
 /// Columns that [`row`] fills.
 pub const COLUMNS: [&str; 3] = ["CONNECTIONS", "MESSAGES/S", "P99"];
 
-/// The figures of a node, or of all, as [`COLUMNS`].
+/// The metrics of a node, or of all, as [`COLUMNS`].
 #[must_use]
-pub fn row(figures: &Figures) -> [String; 3] {
+pub fn row(metrics: &MetricValues) -> [String; 3] {
     let dash = |text: Option<String>| text.unwrap_or_else(|| "-".to_owned());
-    let number = |name: &str| total(figures, name).map(|number| number.to_string());
-    // A node that has just started has no part of the limit yet.
+    let number = |name: &str| total(metrics, name).map(|number| number.to_string());
+    // A node that has just started has no share of the limit yet.
     let (open, limit) =
         (number("connections_open"), number("connections_limit").filter(|limit| limit != "0"));
-    let span = |name: &str| figures.get(name)?.get(SHOWN_SPAN);
+    let span = |name: &str| metrics.get(name)?.get(SHOWN_SPAN);
     // Percentiles without any requests would look very fast.
     let latency = span("latency").filter(|latency| latency["count"].as_u64() != Some(0));
     [
@@ -79,21 +79,21 @@ pub fn row(figures: &Figures) -> [String; 3] {
 pub struct InCluster {
     /// Requests for it.
     pub calls: u64,
-    /// Requests that it did not answer.
+    /// Requests that got no response.
     pub failures: u64,
-    /// Requests running now.
-    pub running: u64,
-    /// Time that 95 % of its answers of the last 15 minutes did not exceed, in milliseconds.
+    /// Requests in flight now.
+    pub in_flight: u64,
+    /// Time that 95 % of its responses of the last 15 minutes did not exceed, in milliseconds.
     pub p95_ms: Option<f64>,
     /// Nodes that cannot use it.
     pub down_on: Vec<u64>,
-    /// Nodes whose figures are unknown.
+    /// Nodes whose metrics are unknown.
     pub missing_nodes: Vec<u64>,
 }
 
-/// The sum of a figure over all values of its label, or its only value; `None` if it is unknown.
-fn total(figures: &Figures, name: &str) -> Option<u64> {
-    match figures.get(name)? {
+/// The sum of a metric over all values of its label, or its only value; `None` if it is unknown.
+fn total(metrics: &MetricValues, name: &str) -> Option<u64> {
+    match metrics.get(name)? {
         Value::Object(by_label) => by_label.values().map(Value::as_u64).sum(),
         value => value.as_u64(),
     }

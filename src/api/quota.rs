@@ -1,15 +1,15 @@
-//! The connection limit: how it is shared out by node, and the order that sets it.
+//! The connection limit: how it is shared out by node, and the request that sets it.
 
 use std::fmt;
 
 use serde::{Deserialize, Serialize};
 
-use super::figures::Quota;
+use super::metrics::Quota;
 use super::since::since;
 use crate::config::{Lease, Never};
 
-/// Answer to `GET /cluster/quota`: the limits, and how the connections are shared out, as the node that
-/// answers has read it.
+/// Response to `GET /cluster/quota`: the limits, and how the connections are shared out, as the responding
+/// node has read it.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct QuotaReport {
@@ -18,7 +18,8 @@ pub struct QuotaReport {
     pub limits: Quota,
     /// The lease with which shares are granted.
     pub lease_ms: Option<Lease>,
-    /// Part of its even share of the limit that a node keeps without contact to the cluster, in percent.
+    /// Percentage of its even share of the limit that a node keeps without contact to the cluster, in
+    /// percent.
     pub guaranteed_percent: Option<u64>,
     /// Connections granted to all nodes together.
     pub granted: Option<u64>,
@@ -32,7 +33,7 @@ pub struct QuotaReport {
     pub nodes: Vec<NodeShare>,
 }
 
-/// Part of one node. Numbers are connections; without a share `granted`, `in_use` and `wanted` are 0.
+/// Share of one node. Numbers are connections; without a share `granted`, `in_use` and `wanted` are 0.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct NodeShare {
@@ -43,7 +44,7 @@ pub struct NodeShare {
     /// Granted until the lease ends.
     pub granted: Option<u64>,
     /// Connections of `granted` that it keeps without contact to the cluster.
-    pub kept: Option<u64>,
+    pub guaranteed: Option<u64>,
     /// In use when it last renewed.
     pub in_use: Option<u64>,
     /// Wanted in all when it last renewed.
@@ -54,7 +55,7 @@ pub struct NodeShare {
     pub target: Option<u64>,
     /// The lease of its share.
     pub lease_ms: Option<Lease>,
-    /// Milliseconds since the node that answers applied its last renewal; `None` if that is not known.
+    /// Milliseconds since the responding node applied its last renewal; `None` if that is not known.
     pub renewed_ago_ms: Option<u64>,
     /// Milliseconds until the leader may end the share, if it is not renewed; `None` is never, or not known.
     pub expires_in_ms: Option<u64>,
@@ -62,7 +63,7 @@ pub struct NodeShare {
     /// has no share).
     pub state: String,
     /// The reason why it does not get what it requests; `None` if it needs nothing.
-    pub waits_because: Option<String>,
+    pub reason: Option<String>,
 }
 
 /// Body of `POST /cluster/quota`; omitted values stay unchanged.
@@ -75,16 +76,16 @@ pub struct SetQuota {
     /// The new lease.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub lease_ms: Option<u64>,
-    /// The new guaranteed part.
+    /// The new guaranteed share.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub guaranteed_percent: Option<u64>,
 }
 
-/// Answer to [`SetQuota`].
+/// Response to [`SetQuota`].
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct QuotaChange {
-    /// The limit before, as the node that answers knew it.
+    /// The limit before, as the responding node knew it.
     pub connections_before: Option<u64>,
     /// The limit now.
     pub connections: Option<u64>,
@@ -92,9 +93,9 @@ pub struct QuotaChange {
     pub lease_ms_before: Option<Lease>,
     /// The lease now.
     pub lease_ms: Option<Lease>,
-    /// The guaranteed part before, in percent.
+    /// The guaranteed share before, in percent.
     pub guaranteed_percent_before: Option<u64>,
-    /// The guaranteed part now.
+    /// The guaranteed share now.
     pub guaranteed_percent: Option<u64>,
     /// Connections granted now.
     pub granted: Option<u64>,
@@ -145,7 +146,7 @@ impl NodeShare {
             ("NODE", format!("{}{name}", self.node)),
             ("STATE", self.state.clone()),
             ("GRANTED", dash(self.granted)),
-            ("KEEPS", dash(self.kept)),
+            ("GUARANTEED", dash(self.guaranteed)),
             ("IN USE", dash(self.in_use)),
             ("WANTED", dash(self.wanted)),
             ("CEILING", dash(self.ceiling)),
@@ -153,18 +154,18 @@ impl NodeShare {
             ("LEASE", dash(self.lease_ms)),
             ("RENEWED", dash(self.renewed_ago_ms.map(|ms| format!("{} ago", since(ms))))),
             ("ENDS IN", dash(self.expires_in_ms.map(since))),
-            ("WAITS BECAUSE", dash(self.waits_because.as_ref())),
+            ("REASON", dash(self.reason.as_ref())),
         ]
     }
 
     /// Connections that a node keeps which is away, and the way to free them; `None` for any other node.
     #[must_use]
     pub fn away(&self) -> Option<String> {
-        let kept = self.kept.filter(|kept| self.state == "away" && *kept > 0)?;
+        let guaranteed = self.guaranteed.filter(|guaranteed| self.state == "away" && *guaranteed > 0)?;
         let time = self.renewed_ago_ms.map(|ms| format!(" for {}", since(ms))).unwrap_or_default();
         Some(format!(
-            "node {0} has been away{time} and keeps {kept} connections; if it is lost for good: erlmcp-node \
-             remove --id {0} --dead --now",
+            "node {0} has been away{time} and keeps {guaranteed} connections; if it is lost for good: \
+             erlmcp-node remove --id {0} --dead --now",
             self.node
         ))
     }
@@ -220,9 +221,9 @@ mod tests {
         let text = concat!(
             r#"{"connections":1000,"lease_ms":"never","#,
             r#""guaranteed_percent":100,"granted":250,"free":750,"in_use":10,"is_over":false,"#,
-            r#""nodes":[{"node":1,"name":null,"granted":250,"kept":200,"in_use":10,"wanted":60,"#,
+            r#""nodes":[{"node":1,"name":null,"granted":250,"guaranteed":200,"in_use":10,"wanted":60,"#,
             r#""ceiling":4000,"target":null,"lease_ms":30000,"renewed_ago_ms":1200,"#,
-            r#""expires_in_ms":29907,"state":"live","waits_because":null}]}"#
+            r#""expires_in_ms":29907,"state":"live","reason":null}]}"#
         );
         let report: QuotaReport = serde_json::from_str(text).unwrap();
         assert_eq!(serde_json::to_string(&report).unwrap(), text);
@@ -236,9 +237,9 @@ mod tests {
     }
 
     #[test]
-    fn an_order_is_parsed_strictly_and_contains_only_its_changes() {
-        let order = SetQuota { connections: Some(5), ..SetQuota::default() };
-        assert_eq!(serde_json::to_string(&order).unwrap(), r#"{"connections":5}"#);
+    fn an_admin_request_is_parsed_strictly_and_contains_only_its_changes() {
+        let request = SetQuota { connections: Some(5), ..SetQuota::default() };
+        assert_eq!(serde_json::to_string(&request).unwrap(), r#"{"connections":5}"#);
         assert!(serde_json::from_str::<SetQuota>(r#"{"conections":5}"#).is_err());
     }
 

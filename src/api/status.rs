@@ -1,28 +1,28 @@
-//! The complete status: the cluster, the answering node, and all its figures.
+//! The complete status: the cluster, the responding node, and all its metrics.
 
 use std::fmt;
 
 use serde::{Deserialize, Serialize};
 
-use super::figures::{Connections, Latency, Quota, Serving, Throughput};
 use super::members::Member;
-use super::nodes::{NodeFigures, Sums};
+use super::metrics::{Connections, Latency, Quota, Serving, Throughput};
+use super::nodes::{NodeMetrics, Sums};
 use super::since::since;
+use super::states::{Health, State};
 use super::upstreams::Upstream;
-use super::words::{Health, State};
 use super::{PeerPort, Store};
 
 /// Broken upstreams that have a line each, so that a status fits on a screen.
 const BROKEN_SHOWN_MAX: usize = 5;
 
-/// Answer to `GET /cluster/status`.
+/// Response to `GET /cluster/status`.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct Status {
     /// The group.
-    pub cluster: ClusterPart,
-    /// The node that answers.
-    pub node: NodePart,
+    pub cluster: ClusterSummary,
+    /// The responding node.
+    pub node: NodeSummary,
     /// The node that leads, if known.
     pub leader: Option<u64>,
     /// The term of consensus.
@@ -30,7 +30,7 @@ pub struct Status {
     /// The last entry of the log applied on this node.
     pub applied: Option<u64>,
     /// Entries about shares of the connection limit that this node has applied since its start. The others
-    /// are changes of the group and orders of operators.
+    /// are changes of the group and admin requests.
     pub share_entries: Option<u64>,
     /// The last committed entry that the node knows.
     pub committed: Option<u64>,
@@ -38,21 +38,21 @@ pub struct Status {
     pub last_log: Option<u64>,
     /// Committed entries not yet applied on this node.
     pub lag: Option<u64>,
-    /// Milliseconds since a majority last answered the leader, as far as this node knows. After half a lease
-    /// the node is not ready. `None` also if there was no such answer since the start.
+    /// Milliseconds since a majority last responded to the leader, as far as this node knows. After half a
+    /// lease the node is not ready. `None` also if there was no such response since the start.
     pub majority_contact_ms: Option<u64>,
     /// The members, by id.
     pub members: Vec<Member>,
-    /// Figures of each member, by id.
+    /// Metrics of each member, by id.
     #[serde(skip_serializing_if = "Vec::is_empty")]
-    pub nodes: Vec<NodeFigures>,
+    pub nodes: Vec<NodeMetrics>,
     /// Connections of clients.
     pub connections: Connections,
     /// Sessions and calls of clients.
     pub serving: Serving,
     /// Messages of clients.
     pub throughput: Throughput,
-    /// Times to answer.
+    /// Response times.
     pub latency: Latency,
     /// Limits of the cluster.
     pub quota: Quota,
@@ -72,10 +72,10 @@ pub struct Status {
     pub health: String,
 }
 
-/// The group, as the node that answers sees it.
+/// The group, as the responding node sees it.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 #[serde(default)]
-pub struct ClusterPart {
+pub struct ClusterSummary {
     /// Its id, drawn when it was founded.
     pub id: String,
     /// Its name in the configuration.
@@ -84,18 +84,18 @@ pub struct ClusterPart {
     pub formation: String,
     /// State of the cluster.
     pub health: Health,
-    /// Figures of all nodes together.
+    /// Metrics of all nodes together.
     #[serde(flatten)]
     pub sums: Sums,
 }
 
-/// The node that answers.
+/// The responding node.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 #[serde(default)]
-pub struct NodePart {
+pub struct NodeSummary {
     /// Its id.
     pub id: u64,
-    /// Part that it has in its group.
+    /// Role in the Raft group.
     pub role: State,
     /// Whether the node is ready for new clients.
     pub ready: bool,
@@ -139,16 +139,16 @@ impl Status {
         if self.cluster.health != Health::NoQuorum {
             return String::new();
         }
-        let kept = self.connections.kept_here.unwrap_or_default();
+        let guaranteed = self.connections.guaranteed_here.unwrap_or_default();
         let served = match (self.connections.share_ends_in_ms, self.connections.limit_here) {
             (_, Some(0)) => "refuses clients".to_owned(),
-            (Some(ms), _) if kept == 0 => format!("serves its clients for {} more", since(ms)),
-            (Some(ms), Some(all)) if all > kept => {
-                format!("goes on serving clients, after {} at most {kept} of them", since(ms))
+            (Some(ms), _) if guaranteed == 0 => format!("serves its clients for {} more", since(ms)),
+            (Some(ms), Some(all)) if all > guaranteed => {
+                format!("goes on serving clients, after {} at most {guaranteed} of them", since(ms))
             }
-            _ => format!("goes on serving up to {kept} clients"),
+            _ => format!("goes on serving up to {guaranteed} clients"),
         };
-        format!("too few voting nodes answer; this node {served}. Start the nodes that do not answer")
+        format!("too few voting nodes respond; this node {served}. Start the nodes that do not respond")
     }
 
     fn consensus(&self) -> String {
@@ -158,13 +158,13 @@ impl Status {
             text += &format!(", applied {applied} of {committed}");
         }
         if let Some(ms) = self.majority_contact_ms {
-            text += &format!(", a majority answered {} ago", since(ms));
+            text += &format!(", a majority responded {} ago", since(ms));
         }
         text
     }
 }
 
-impl fmt::Display for NodePart {
+impl fmt::Display for NodeSummary {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         if self.role != State::default() {
             write!(f, "{}, ", self.role)?;

@@ -1,6 +1,6 @@
 //! The wire format of a status, and the fields that may be missing.
 
-use super::{Complaint, ComplaintText, Drained, Health, Removed, State, Status, Transferred};
+use super::{Drained, ErrorBody, ErrorText, Health, Removed, State, Status, Transferred};
 
 /// Status of a follower in a cluster of two, with every field.
 const STATUS: &str = r#"{
@@ -69,7 +69,7 @@ const STATUS: &str = r#"{
   "connections": {
     "here": 1,
     "limit_here": 19744,
-    "kept_here": null,
+    "guaranteed_here": null,
     "share_ends_in_ms": 28125,
     "cluster_limit": 100000,
     "total_here": 3,
@@ -80,7 +80,7 @@ const STATUS: &str = r#"{
   },
   "serving": {
     "sessions": 0,
-    "sessions_displaced": 0,
+    "sessions_evicted": 0,
     "calls": 2,
     "refused": {
       "body_too_long": 2
@@ -90,7 +90,7 @@ const STATUS: &str = r#"{
     "messages_total": 5,
     "messages_in": 3,
     "messages_out": 2,
-    "faults": 1,
+    "errors": 1,
     "messages_per_second_1s": 0.0,
     "messages_per_second_10s": 0.5,
     "messages_per_second_1m": 0.25
@@ -115,7 +115,7 @@ const STATUS: &str = r#"{
     "problem": null
   },
   "peer_port": {
-    "strangers": 0,
+    "unauthenticated": 0,
     "unproven": 0,
     "nonces_full": 0
   },
@@ -132,16 +132,16 @@ fn a_status_keeps_every_key_its_order_and_its_nulls() {
 }
 
 #[test]
-fn answers_and_refusals_keep_their_form() {
+fn responses_and_refusals_keep_their_form() {
     let text = |value: serde_json::Result<String>| value.unwrap();
     let drained = Drained { draining: true, node: 2 };
     assert_eq!(text(serde_json::to_string(&drained)), r#"{"draining":true,"node":2}"#);
     assert_eq!(text(serde_json::to_string(&Transferred { leader: 3 })), r#"{"leader":3}"#);
     let removed = Removed { node: 4, removed: true };
     assert_eq!(text(serde_json::to_string(&removed)), r#"{"node":4,"removed":true}"#);
-    assert_eq!(text(serde_json::to_string(&Complaint::new("no"))), r#"{"error":"no"}"#);
-    let wrapped: Complaint = serde_json::from_str(r#"{"error":{"code":1,"message":"no"}}"#).unwrap();
-    assert_eq!(wrapped.error, ComplaintText::Object { message: "no".to_owned() });
+    assert_eq!(text(serde_json::to_string(&ErrorBody::new("no"))), r#"{"error":"no"}"#);
+    let wrapped: ErrorBody = serde_json::from_str(r#"{"error":{"code":1,"message":"no"}}"#).unwrap();
+    assert_eq!(wrapped.error, ErrorText::Object { message: "no".to_owned() });
 }
 
 #[test]
@@ -158,7 +158,7 @@ fn empty_parts_are_valid_and_print_nothing() {
         *part = serde_json::json!({});
     }
     let status: Status = serde_json::from_value(hollow).unwrap();
-    let leader = "no leader, term 4, applied 120 of 121, a majority answered 80 ms ago";
+    let leader = "no leader, term 4, applied 120 of 121, a majority responded 80 ms ago";
     assert_eq!(status.lines(), [("leader", leader.to_owned())]);
 }
 

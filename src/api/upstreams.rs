@@ -13,7 +13,7 @@ use super::since::since;
 pub enum HealthState {
     /// The first start, or a start after a failure, is under way.
     Starting,
-    /// It answers.
+    /// It responds.
     Ready,
     /// Unused for a while; the next request starts it again.
     Asleep,
@@ -46,7 +46,7 @@ pub struct Upstream {
     pub cause: Option<String>,
     /// Number of restarts after a failure.
     pub restarts: u64,
-    /// Process ids of its shared children.
+    /// Process ids of its shared processes.
     pub pids: Vec<u32>,
     /// The supported eras: `modern`, `legacy`.
     pub eras: Vec<String>,
@@ -55,13 +55,13 @@ pub struct Upstream {
     pub missing: BTreeMap<String, Vec<String>>,
     /// Its tools.
     pub tools: usize,
-    /// Requests running now.
-    pub running: usize,
+    /// Requests in flight now.
+    pub in_flight: usize,
     /// Sessions of clients held at it.
     pub sessions: usize,
     /// Counts since the node started.
     pub counts: UpstreamCounts,
-    /// Figures of all nodes together.
+    /// Metrics of all nodes together.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub cluster: Option<InCluster>,
 }
@@ -70,20 +70,20 @@ pub struct Upstream {
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct UpstreamCounts {
-    /// Requests passed on.
+    /// Requests forwarded.
     pub calls: u64,
-    /// Requests that ended in an error of the node, not those that the upstream answered with one.
+    /// Requests that ended in an error of the node, not those that the upstream returned.
     pub failures: u64,
     /// Lines or events that were no JSON-RPC message, or longer than the limit.
     pub invalid: u64,
-    /// Answers without a caller.
-    pub unasked: u64,
+    /// Responses without a caller.
+    pub unexpected: u64,
     /// Notifications dropped.
     pub dropped: u64,
     /// Dropped messages that could not be assigned to one client.
     pub unowned: u64,
-    /// Sessions or children of clients that were ended to make room for others.
-    pub displaced: u64,
+    /// Sessions or processes of clients that were evicted.
+    pub evicted: u64,
 }
 
 impl Upstream {
@@ -119,15 +119,15 @@ impl Upstream {
             (false, true) => "new",
             (false, false) => "-",
         };
-        // A node of an older version sends its own figures alone.
+        // A node of an older version sends its own metrics alone.
         let cluster = self.cluster.clone().unwrap_or(InCluster {
             calls: self.counts.calls,
             failures: self.counts.failures,
-            running: self.running as u64,
+            in_flight: self.in_flight as u64,
             ..InCluster::default()
         });
         let down_on: Vec<String> = cluster.down_on.iter().map(ToString::to_string).collect();
-        let waiting = if self.state == HealthState::Starting { "it has not answered yet" } else { "-" };
+        let waiting = if self.state == HealthState::Starting { "it has not responded yet" } else { "-" };
         vec![
             ("NAME", self.name.clone()),
             ("STATE", state.to_owned()),
@@ -135,7 +135,7 @@ impl Upstream {
             ("TOOLS", self.tools.to_string()),
             ("CALLS", cluster.calls.to_string()),
             ("FAILED", cluster.failures.to_string()),
-            ("RUNNING", cluster.running.to_string()),
+            ("IN FLIGHT", cluster.in_flight.to_string()),
             ("P95", cluster.p95_ms.map_or("-".to_owned(), |ms| format!("{ms:.1} ms"))),
             ("DOWN ON", if down_on.is_empty() { "-".to_owned() } else { down_on.join(", ") }),
             ("RESTARTS", self.restarts.to_string()),

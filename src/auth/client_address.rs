@@ -31,7 +31,7 @@ pub struct TrustedProxies(Arc<[IpNet]>);
 
 /// The other end of one connection.
 #[derive(Clone, Debug)]
-pub struct Peer {
+pub struct RemoteAddr {
     address: IpAddr,
     /// Those to believe; `None` if this end is not one of them.
     proxies: Option<TrustedProxies>,
@@ -46,9 +46,9 @@ impl TrustedProxies {
 
     /// The other end of a connection, judged once for all its requests.
     #[must_use]
-    pub fn peer(&self, address: SocketAddr) -> Peer {
+    pub fn remote(&self, address: SocketAddr) -> RemoteAddr {
         let address = address.ip().to_canonical();
-        Peer { address, proxies: self.trusts(address).then(|| self.clone()) }
+        RemoteAddr { address, proxies: self.trusts(address).then(|| self.clone()) }
     }
 
     pub(crate) fn trusts(&self, address: IpAddr) -> bool {
@@ -56,7 +56,7 @@ impl TrustedProxies {
     }
 }
 
-impl Peer {
+impl RemoteAddr {
     /// Whether a request with these headers was forwarded by this end, which is not trusted to do that.
     #[must_use]
     pub fn is_unknown_proxy(&self, headers: &HeaderMap) -> bool {
@@ -104,12 +104,12 @@ mod tests {
         TrustedProxies::new(&["10.0.0.0/8", "fd00::/8"].map(|block| block.parse().unwrap()))
     }
 
-    fn client_of(peer: &str, lines: &[&str]) -> String {
+    fn client_of(remote: &str, lines: &[&str]) -> String {
         let mut headers = HeaderMap::new();
         for line in lines {
             headers.append(FORWARDED, HeaderValue::from_bytes(line.as_bytes()).unwrap());
         }
-        proxies().peer(peer.parse().unwrap()).client(&headers).0.to_string()
+        proxies().remote(remote.parse().unwrap()).client(&headers).0.to_string()
     }
 
     #[test]
@@ -129,13 +129,13 @@ mod tests {
 
     #[test]
     fn the_header_of_an_untrusted_peer_is_ignored() {
-        for peer in ["203.0.113.9:1", "[2001:db8::1]:1", "11.0.0.1:1"] {
-            let address = peer.parse::<SocketAddr>().unwrap().ip().to_string();
-            assert_eq!(client_of(peer, &["198.51.100.1"]), address);
+        for remote in ["203.0.113.9:1", "[2001:db8::1]:1", "11.0.0.1:1"] {
+            let address = remote.parse::<SocketAddr>().unwrap().ip().to_string();
+            assert_eq!(client_of(remote, &["198.51.100.1"]), address);
         }
-        let peer = TrustedProxies::default().peer(PROXY.parse().unwrap());
+        let remote = TrustedProxies::default().remote(PROXY.parse().unwrap());
         let headers = HeaderMap::from_iter([(FORWARDED.parse().unwrap(), HeaderValue::from_static("::1"))]);
-        assert_eq!(peer.client(&headers).0.to_string(), "10.0.0.1", "nobody is trusted");
+        assert_eq!(remote.client(&headers).0.to_string(), "10.0.0.1", "nobody is trusted");
     }
 
     #[test]

@@ -1,4 +1,4 @@
-//! Which names this node answers to and which pages may call it: the stop to DNS rebinding.
+//! Which host names this node accepts, and which pages may call it: the stop to DNS rebinding.
 //!
 //! If an attacker lets the name of its page point to this node, the browser still sends that name in Host and
 //! Origin.
@@ -51,7 +51,7 @@ impl HostCheck {
         self
     }
 
-    /// Checks a request and returns its origin, if it has one, to be allowed to read the answer.
+    /// Checks a request and returns its origin, if it has one, to be allowed to read the response.
     ///
     /// # Errors
     /// [`OriginError`]

@@ -10,7 +10,7 @@ use serde_json::{Value, json};
 use crate::api::{Drain, Reload, Reloaded, Remove, Transfer};
 
 use super::args::{AdminArgs, ReloadArgs, RemoveArgs, TargetArgs, TransferArgs};
-use super::ask::{self, Candidate};
+use super::client::{self, Candidate};
 use super::error::CliError;
 use super::paint::printable;
 use super::status::{not_a_node, page};
@@ -26,7 +26,7 @@ pub(super) async fn drain(args: &TargetArgs, draining: bool) -> Result<String, C
     } else {
         format!("node {} is back in service\n", args.id)
     };
-    let candidates = ask::for_action(&args.operate, Some(args.id))?;
+    let candidates = client::for_action(&args.operate, Some(args.id))?;
     act(&args.operate, &candidates, "/cluster/drain", &body, |_, _: Value| done).await
 }
 
@@ -36,7 +36,7 @@ pub(super) async fn remove(args: &RemoveArgs) -> Result<String, CliError> {
         "node {} was removed from the cluster. To add it again: erlmcp-node init --id {}, then start it\n",
         args.id, args.id
     );
-    let mut candidates = ask::for_action(&args.operate, None)?;
+    let mut candidates = client::for_action(&args.operate, None)?;
     // A node must not be asked to confirm its own loss.
     candidates.retain(|candidate| candidate.id != Some(args.id));
     if candidates.is_empty() {
@@ -55,42 +55,42 @@ pub(super) async fn transfer(args: &TransferArgs) -> Result<String, CliError> {
         Some(id) => format!("node {id} becomes the leader\n"),
         None => "another node becomes the leader\n".to_string(),
     };
-    let candidates = ask::for_action(&args.operate, None)?;
+    let candidates = client::for_action(&args.operate, None)?;
     act(&args.operate, &candidates, "/cluster/transfer", &body, |_, _: Value| done).await
 }
 
 /// Reloads each node of this machine. Fails if one of them refuses.
 pub(super) async fn reload(args: &ReloadArgs) -> Result<String, CliError> {
     let ReloadArgs { dry_run, operate: args } = args;
-    let candidates = ask::for_action(args, None)?;
+    let candidates = client::for_action(args, None)?;
     let token = args.token_file.as_deref();
     let body = json!(Reload { dry_run: *dry_run });
-    let (mut said, mut answers, mut silent) = (String::new(), Vec::new(), None);
+    let (mut said, mut responses, mut silent) = (String::new(), Vec::new(), None);
     for candidate in &candidates {
         let candidate = std::slice::from_ref(candidate);
-        let answer = ask::operate(candidate, token, "/cluster/reload", Some(&body)).await;
-        let (url, answer) = match answer {
+        let response = client::operate(candidate, token, "/cluster/reload", Some(&body)).await;
+        let (url, response) = match response {
             Err(error @ CliError::NoNode { .. }) => {
                 silent = Some(error);
                 continue;
             }
-            answer => answer?,
+            response => response?,
         };
-        let value = ask::accepted(&url, &answer)?;
+        let value = client::accepted(&url, &response)?;
         let changes = Reloaded::deserialize(&value).map_err(|error| not_a_node(&url, &error))?;
         said += &printable(&format!("{url}: {changes}"));
         said.push('\n');
-        answers.push(json!({ "url": url, "changes": value }));
+        responses.push(json!({ "url": url, "changes": value }));
     }
     match silent {
-        Some(error) if answers.is_empty() => Err(error),
-        _ if answers.is_empty() => Err(CliError::Found("no node of this machine runs".to_string())),
-        _ => Ok(if args.json { format!("{:#}\n", Value::Array(answers)) } else { said }),
+        Some(error) if responses.is_empty() => Err(error),
+        _ if responses.is_empty() => Err(CliError::Found("no node of this machine runs".to_string())),
+        _ => Ok(if args.json { format!("{:#}\n", Value::Array(responses)) } else { said }),
     }
 }
 
-/// Sends an order to the first of `candidates` that answers. Returns the answer as JSON, or as `draw`
-/// writes it from the node's URL and the answer.
+/// Sends an admin request to the first of `candidates` that responds. Returns the response as JSON, or as
+/// `draw` writes it from the node's URL and the response.
 pub(super) async fn act<T: DeserializeOwned>(
     args: &AdminArgs,
     candidates: &[Candidate],
@@ -98,9 +98,9 @@ pub(super) async fn act<T: DeserializeOwned>(
     body: &Value,
     draw: impl FnOnce(&str, T) -> String,
 ) -> Result<String, CliError> {
-    let (url, answer) = ask::operate(candidates, args.token_file.as_deref(), path, Some(body)).await?;
+    let (url, response) = client::operate(candidates, args.token_file.as_deref(), path, Some(body)).await?;
     if args.json {
-        return Ok(format!("{:#}\n", ask::accepted(&url, &answer)?));
+        return Ok(format!("{:#}\n", client::accepted(&url, &response)?));
     }
-    page((url, answer), false, draw)
+    page((url, response), false, draw)
 }

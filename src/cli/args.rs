@@ -157,7 +157,7 @@ pub(super) struct StartArgs {
 /// The node that a command asks.
 #[derive(Args, Clone, Debug, Default)]
 pub(super) struct ClientArgs {
-    /// URL of the node to ask [default: the first node of the configuration that answers]
+    /// URL of the node to ask [default: the first node of the configuration that responds]
     #[arg(long, value_name = "URL", env = "ERLMCP_URL")]
     pub(super) url: Option<String>,
     /// Number of the node to ask
@@ -182,7 +182,7 @@ pub(super) struct StatusArgs {
 /// The node that carries out an operator's command, and the token for it.
 #[derive(Args, Clone, Debug, Default)]
 pub(super) struct AdminArgs {
-    /// URL of the node to ask [default: the first node of this machine that answers]
+    /// URL of the node to ask [default: the first node of this machine that responds]
     #[arg(long, value_name = "URL", env = "ERLMCP_URL")]
     pub(super) url: Option<String>,
     /// File with the admin token of a node of another machine
@@ -239,7 +239,7 @@ pub(super) struct TransferArgs {
 
 #[derive(Debug, Subcommand)]
 pub(super) enum BudgetCommand {
-    /// Show the budgets, their use, and the part of each node
+    /// Show the budgets, their use, and the share of each node
     #[command(after_help = "Example: erlmcp-node budget show --json")]
     Show(ClientArgs),
     /// Limit the requests to an upstream, or all messages, over all nodes together
@@ -259,7 +259,7 @@ pub(super) struct SetBudgetArgs {
     /// Name of an upstream, or "cluster" for all messages of clients
     #[arg(value_name = "NAME")]
     pub(super) name: String,
-    /// Requests in a second (s), minute (m), hour (h) or day (d), for example 5000/h
+    /// Requests per second (s), minute (m), hour (h) or day (d), for example 5000/h
     #[arg(long, value_name = "N/UNIT")]
     pub(super) rate: Rate,
     /// Requests at once after a pause [default: a tenth of the number in --rate]
@@ -303,13 +303,13 @@ pub(super) enum QuotaCommand {
     /// Show the limit and how it is divided among the nodes
     #[command(after_help = "Example: erlmcp-node quota show --json")]
     Show(ClientArgs),
-    /// Change the limit or how long nodes keep their part of it. Open connections stay open
+    /// Change the limit or how long nodes keep their share of it. Open connections stay open
     #[command(after_help = "Example: erlmcp-node quota set --connections 50000\n\
         If more connections are open than the new limit allows, none is closed: nodes refuse new ones until \
         enough have ended.\n\
-        A node that has lost contact with the cluster goes on serving its guaranteed part of the limit. It \
+        A node that has lost contact with the cluster goes on serving its guaranteed share of the limit. It \
         closes further connections when its lease ends.\n\
-        The guaranteed part of a lost node stays reserved until: erlmcp-node remove --id N --dead --now")]
+        The guaranteed share of a lost node stays reserved until: erlmcp-node remove --id N --dead --now")]
     Set(SetQuotaArgs),
 }
 
@@ -320,7 +320,7 @@ pub(super) struct SetQuotaArgs {
     /// Most connections of the whole cluster, 1 to 1000000000
     #[arg(long, value_name = "N")]
     pub(super) connections: Option<u64>,
-    /// How long a node without contact to the cluster may serve more than its guaranteed part: 3000 to
+    /// How long a node without contact to the cluster may serve more than its guaranteed share: 3000 to
     /// 3600000 ms
     #[arg(long, value_name = "MS")]
     pub(super) lease_ms: Option<u64>,

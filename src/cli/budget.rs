@@ -6,23 +6,23 @@ use serde_json::json;
 
 use super::admin::act;
 use super::args::{ClientArgs, RemoveBudgetArgs, SetBudgetArgs};
-use super::ask;
+use super::client;
 use super::error::CliError;
 use super::paint::printable_lines;
 use super::status::page;
 use crate::api::{BudgetReport, SetBudget, UPSTREAM_BUDGET};
 
-/// Path of the report and of the order.
+/// Path of the report and of the request.
 const PATH: &str = "/cluster/budget";
 
 pub(super) async fn show(args: &ClientArgs) -> Result<String, CliError> {
-    let candidates = ask::for_view(args)?;
-    page(ask::get(&candidates, PATH).await?, args.json, draw)
+    let candidates = client::for_view(args)?;
+    page(client::get(&candidates, PATH).await?, args.json, draw)
 }
 
 pub(super) async fn set(args: &SetBudgetArgs) -> Result<String, CliError> {
-    let order = SetBudget { name: name(&args.name), rate: Some(args.rate), burst: args.burst };
-    put(order, &args.operate).await
+    let request = SetBudget { name: name(&args.name), rate: Some(args.rate), burst: args.burst };
+    put(request, &args.operate).await
 }
 
 pub(super) async fn remove(args: &RemoveBudgetArgs) -> Result<String, CliError> {
@@ -37,8 +37,8 @@ fn name(budget: &str) -> String {
     format!("{UPSTREAM_BUDGET}{budget}")
 }
 
-async fn put(order: SetBudget, args: &super::args::AdminArgs) -> Result<String, CliError> {
-    act(args, &ask::for_action(args, None)?, PATH, &json!(order), draw).await
+async fn put(request: SetBudget, args: &super::args::AdminArgs) -> Result<String, CliError> {
+    act(args, &client::for_action(args, None)?, PATH, &json!(request), draw).await
 }
 
 fn draw(_url: &str, report: BudgetReport) -> String {

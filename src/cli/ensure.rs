@@ -5,9 +5,9 @@
 //! cluster secret is created only for a node that is configured to run alone: otherwise the first node of a
 //! cluster, after it lost its volume, would form a second cluster that the others cannot find.
 
-use erlmcp_raft::Identity;
+use erlmcp_raft::NodeIdentity;
 
-use crate::config::{Config, Origin};
+use crate::config::{Config, ValueSource};
 
 use super::error::CliError;
 use super::init;
@@ -15,7 +15,7 @@ use super::init;
 /// Creates identity and admin token if there are none; `join` is the address to join through, if any.
 pub(super) fn initialised(config: &Config, join: Option<&str>) -> Result<(), CliError> {
     let has_secret = config.secret_file.exists();
-    if Identity::exists(&config.node_dir) {
+    if NodeIdentity::exists(&config.node_dir) {
         if !has_secret {
             return Err(init::lost_secret(config));
         }
@@ -24,11 +24,11 @@ pub(super) fn initialised(config: &Config, join: Option<&str>) -> Result<(), Cli
         }
         return Ok(());
     }
-    if !has_secret && let Some(why) = company(config, join) {
+    if !has_secret && let Some(reason) = company(config, join) {
         let (secret, id) = (config.secret_file.display(), config.node_id);
-        return Err(CliError::Identity(format!(
+        return Err(CliError::NodeIdentity(format!(
             "{secret} is missing. --init creates a cluster secret only for a cluster of one node, but \
-             {why}. Copy the secret of the cluster there (mode 600), or name its file in \
+             {reason}. Copy the secret of the cluster there (mode 600), or name its file in \
              ERLMCP_CLUSTER_SECRET_FILE. For a new cluster create it once with: erlmcp-node init --id \
              {id}. For a single node set ERLMCP_CLUSTER_NODES_EXPECTED=1"
         )));
@@ -53,7 +53,7 @@ fn company(config: &Config, join: Option<&str>) -> Option<String> {
         return (others > 0).then(|| format!("cluster.nodes ({origin}) lists other nodes"));
     }
     match config.settings.origin("cluster.nodes_expected") {
-        Origin::Default => {}
+        ValueSource::Default => {}
         origin if expected > 1 => return Some(format!("cluster.nodes_expected is {expected} ({origin})")),
         _ => {}
     }
@@ -122,8 +122,8 @@ mod tests {
                 "cluster.nodes (ERLMCP_CLUSTER_NODES) lists other nodes",
             ),
         ] {
-            let why = company(&config, join).unwrap_or_default();
-            assert!(why.contains(word), "{why}");
+            let reason = company(&config, join).unwrap_or_default();
+            assert!(reason.contains(word), "{reason}");
         }
     }
 
@@ -138,7 +138,7 @@ mod tests {
         assert_eq!(fs::read_dir(folder.path()).unwrap().count(), 0, "nothing was made");
         fs::write(&config.secret_file, "a secret that a secret store has made").unwrap();
         initialised(&config, None).unwrap();
-        assert!(Identity::open(&config.node_dir).unwrap().founder);
+        assert!(NodeIdentity::open(&config.node_dir).unwrap().founder);
     }
 
     #[test]
@@ -148,7 +148,7 @@ mod tests {
         fs::write(&config.secret_file, "a secret that a secret store has made").unwrap();
         initialised(&config, Some("a:9201")).unwrap();
         assert_eq!(fs::read_to_string(config.node_dir.join(init::JOIN_FILE)).unwrap(), "a:9201\n");
-        assert!(!Identity::open(&config.node_dir).unwrap().founder);
+        assert!(!NodeIdentity::open(&config.node_dir).unwrap().founder);
     }
 
     #[test]

@@ -22,8 +22,8 @@ pub enum CliError {
     /// Logging cannot start as configured.
     #[error("telemetry.log: {0}")]
     Telemetry(#[from] TelemetryError),
-    /// No node answered.
-    #[error("no node answers at {tried}. To start one: erlmcp-node start --id {id}")]
+    /// No node responded.
+    #[error("no node responds at {tried}. To start one: erlmcp-node start --id {id}")]
     NoNode {
         /// The addresses tried, with the reason.
         tried: String,
@@ -39,17 +39,17 @@ pub enum CliError {
         /// URL of the node.
         url: String,
     },
-    /// No node was reached, or the answer is invalid.
+    /// No node was reached, or the response is invalid.
     #[error(transparent)]
     Call(#[from] CallError),
     /// The node refused.
-    #[error("{url} answered {status}: {message}")]
+    #[error("{url} responded with {status}: {message}")]
     Refused {
         /// URL of the node.
         url: String,
         /// The HTTP status.
         status: u16,
-        /// Its answer.
+        /// Its response.
         message: String,
     },
     /// The operator's token cannot be had.
@@ -107,7 +107,7 @@ pub enum CliError {
     },
     /// The data directory or the cluster secret.
     #[error("{0}")]
-    Identity(String),
+    NodeIdentity(String),
     /// The node ended with an error.
     #[error("{0}")]
     Node(String),

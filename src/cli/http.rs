@@ -1,4 +1,4 @@
-//! A very small HTTP client for asking a node: one request, one bounded answer, one deadline.
+//! A very small HTTP client for asking a node: one request, one bounded response, one deadline.
 //!
 //! Plain HTTP only, because nodes listen on loopback or behind a proxy. The token is sent in a header, never
 //! in a URL or a message. A node of this machine is asked through its socket first, which clients cannot fill
@@ -24,14 +24,14 @@ use crate::net::Stream;
 const VIEW_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// Time limit for an action: longer than the 15 s that the node itself waits (`OPERATE_TIMEOUT_MS`), so that
-/// its answer arrives.
+/// its response arrives.
 const ACTION_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// Time to connect.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(2);
 
-/// The largest answer read.
-const ANSWER_BYTES_MAX: usize = 16 * 1024 * 1024;
+/// The largest response read.
+const RESPONSE_BYTES_MAX: usize = 16 * 1024 * 1024;
 
 /// Reason why a call failed.
 #[derive(Debug, thiserror::Error)]
@@ -43,12 +43,12 @@ pub enum CallError {
         url: String,
     },
     /// No connection.
-    #[error("no node answers at {url} ({why})")]
+    #[error("no node responds at {url} ({reason})")]
     Unreachable {
         /// URL of the call.
         url: String,
         /// Why not.
-        why: String,
+        reason: String,
     },
     /// The node's socket belongs to another user.
     #[error(
@@ -59,33 +59,33 @@ pub enum CallError {
         dir: String,
     },
     /// An action was sent, but its result is unknown.
-    #[error("{url} may or may not have carried out the command ({why}); check with: erlmcp-node status")]
+    #[error("{url} may or may not have carried out the command ({reason}); check with: erlmcp-node status")]
     Unknown {
         /// URL of the call.
         url: String,
         /// Reason why it is unknown.
-        why: String,
+        reason: String,
     },
-    /// The answer is not valid.
-    #[error("{url} sent an invalid answer: {why}")]
+    /// The response is not valid.
+    #[error("{url} sent an invalid response: {reason}")]
     Broken {
         /// URL of the call.
         url: String,
         /// Reason.
-        why: String,
+        reason: String,
     },
 }
 
-/// Answer of a node.
+/// Response of a node.
 #[derive(Debug)]
-pub(super) struct HttpAnswer {
+pub(super) struct HttpResponse {
     pub(super) status: StatusCode,
     pub(super) body: Bytes,
 }
 
-/// Way to a node.
+/// Route to a node.
 #[derive(Clone, Copy)]
-pub(super) enum Way<'a> {
+pub(super) enum Endpoint<'a> {
     /// A URL, and the admin token for an operator's request.
     Url(&'a str, Option<&'a str>),
     /// The operator's socket in this data directory.
@@ -93,34 +93,38 @@ pub(super) enum Way<'a> {
 }
 
 /// Sends a request: an action if it has a body, otherwise a view.
-pub(super) async fn send(way: Way<'_>, path: &str, body: Option<Vec<u8>>) -> Result<HttpAnswer, CallError> {
-    let url = match way {
-        Way::Url(url, _) => url.trim_end_matches('/').to_string(),
-        Way::Socket(dir) => dir.display().to_string(),
+pub(super) async fn send(
+    endpoint: Endpoint<'_>,
+    path: &str,
+    body: Option<Vec<u8>>,
+) -> Result<HttpResponse, CallError> {
+    let url = match endpoint {
+        Endpoint::Url(url, _) => url.trim_end_matches('/').to_string(),
+        Endpoint::Socket(dir) => dir.display().to_string(),
     };
     let is_view = body.is_none();
     let limit = if is_view { VIEW_TIMEOUT } else { ACTION_TIMEOUT };
-    tokio::time::timeout(limit, exchange(way, &url, path, body)).await.unwrap_or_else(|_| {
-        let why = format!("no answer in {} s", limit.as_secs());
-        Err(if is_view { CallError::Unreachable { url, why } } else { CallError::Unknown { url, why } })
+    tokio::time::timeout(limit, exchange(endpoint, &url, path, body)).await.unwrap_or_else(|_| {
+        let reason = format!("no response in {} s", limit.as_secs());
+        Err(if is_view { CallError::Unreachable { url, reason } } else { CallError::Unknown { url, reason } })
     })
 }
 
 async fn exchange(
-    way: Way<'_>,
+    endpoint: Endpoint<'_>,
     url: &str,
     path: &str,
     body: Option<Vec<u8>>,
-) -> Result<HttpAnswer, CallError> {
+) -> Result<HttpResponse, CallError> {
     let broken =
-        |error: &(dyn Error + 'static)| CallError::Broken { url: url.to_string(), why: root_cause(error) };
+        |error: &(dyn Error + 'static)| CallError::Broken { url: url.to_string(), reason: root_cause(error) };
     let bad = || CallError::Address { url: url.to_string() };
     let mut request = Request::builder()
         .method(if body.is_some() { Method::POST } else { Method::GET })
         .header(header::CONTENT_TYPE, "application/json")
         .header(header::ACCEPT, "application/json");
-    let (stream, host, base) = match way {
-        Way::Url(_, token) => {
+    let (stream, host, base) = match endpoint {
+        Endpoint::Url(_, token) => {
             let uri: Uri = url.parse().map_err(|_| bad())?;
             let host = uri.authority().filter(|_| uri.scheme_str() == Some("http")).ok_or_else(bad)?;
             request = match token {
@@ -129,7 +133,7 @@ async fn exchange(
             };
             (connect(url, host).await?, host.to_string(), uri.path().trim_end_matches('/').to_string())
         }
-        Way::Socket(dir) => (open(url, dir).await?, "localhost".to_string(), String::new()),
+        Endpoint::Socket(dir) => (open(url, dir).await?, "localhost".to_string(), String::new()),
     };
     let request = request.uri(format!("{base}{path}")).header(header::HOST, host);
     let request = request.body(Full::<Bytes>::from(body.unwrap_or_default())).map_err(|_| bad())?;
@@ -138,12 +142,12 @@ async fn exchange(
     tokio::spawn(connection);
     let response = sender.send_request(request).await.map_err(|error| broken(&error))?;
     let status = response.status();
-    let body = Limited::new(response.into_body(), ANSWER_BYTES_MAX).collect().await;
-    Ok(HttpAnswer { status, body: body.map_err(|error| broken(error.as_ref()))?.to_bytes() })
+    let body = Limited::new(response.into_body(), RESPONSE_BYTES_MAX).collect().await;
+    Ok(HttpResponse { status, body: body.map_err(|error| broken(error.as_ref()))?.to_bytes() })
 }
 
 async fn connect(url: &str, host: &Authority) -> Result<Stream, CallError> {
-    let unreachable = |why| CallError::Unreachable { url: url.to_string(), why };
+    let unreachable = |reason| CallError::Unreachable { url: url.to_string(), reason };
     let name = host.host().trim_matches(['[', ']']);
     let connecting = TcpStream::connect((name, host.port_u16().unwrap_or(80)));
     match tokio::time::timeout(CONNECT_TIMEOUT, connecting).await {
@@ -155,7 +159,7 @@ async fn connect(url: &str, host: &Authority) -> Result<Stream, CallError> {
 async fn open(url: &str, node_dir: &Path) -> Result<Stream, CallError> {
     let failed = |error: std::io::Error| match error.kind() {
         ErrorKind::PermissionDenied => CallError::NotOwner { dir: url.to_string() },
-        _ => CallError::Unreachable { url: url.to_string(), why: root_cause(&error) },
+        _ => CallError::Unreachable { url: url.to_string(), reason: root_cause(&error) },
     };
     let (socket, _dir) = socket_path(node_dir).map_err(failed)?;
     UnixStream::connect(socket).await.map(Stream::Right).map_err(failed)
@@ -178,31 +182,31 @@ mod tests {
 
     use super::*;
 
-    fn serve(answer: &'static str) -> (String, std::thread::JoinHandle<String>) {
+    fn serve(response: &'static str) -> (String, std::thread::JoinHandle<String>) {
         let listener = TcpListener::bind("127.0.0.1:0").unwrap();
         let url = format!("http://{}", listener.local_addr().unwrap());
         let server = std::thread::spawn(move || {
             let (mut stream, _) = listener.accept().unwrap();
             let mut seen = vec![0; 4096];
             let n = stream.read(&mut seen).unwrap();
-            stream.write_all(answer.as_bytes()).unwrap();
+            stream.write_all(response.as_bytes()).unwrap();
             String::from_utf8_lossy(&seen[..n]).to_lowercase()
         });
         (url, server)
     }
 
     #[tokio::test]
-    async fn an_answer_comes_with_status_and_body() {
+    async fn a_response_comes_with_status_and_body() {
         let (url, server) = serve("HTTP/1.1 503 X\r\ncontent-length: 2\r\nconnection: close\r\n\r\n{}");
-        let answer = send(Way::Url(&format!("{url}/"), None), "/readyz", None).await.unwrap();
-        assert_eq!((answer.status.as_u16(), answer.body.as_ref()), (503, b"{}".as_slice()));
+        let response = send(Endpoint::Url(&format!("{url}/"), None), "/readyz", None).await.unwrap();
+        assert_eq!((response.status.as_u16(), response.body.as_ref()), (503, b"{}".as_slice()));
         assert!(server.join().unwrap().starts_with("get /readyz http/1.1"));
     }
 
     #[tokio::test]
     async fn the_token_goes_in_the_header() {
         let (url, server) = serve("HTTP/1.1 200 X\r\ncontent-length: 0\r\nconnection: close\r\n\r\n");
-        send(Way::Url(&url, Some("t0ken")), "/cluster/drain", Some(b"{}".to_vec())).await.unwrap();
+        send(Endpoint::Url(&url, Some("t0ken")), "/cluster/drain", Some(b"{}".to_vec())).await.unwrap();
         assert!(server.join().unwrap().contains("authorization: bearer t0ken\r\n"));
     }
 
@@ -211,14 +215,14 @@ mod tests {
         let listener = TcpListener::bind("127.0.0.1:0").unwrap();
         let url = format!("http://{}", listener.local_addr().unwrap());
         drop(listener);
-        let error = send(Way::Url(&url, None), "/", None).await.unwrap_err().to_string();
-        assert_eq!(error, format!("no node answers at {url} (connection refused)"));
+        let error = send(Endpoint::Url(&url, None), "/", None).await.unwrap_err().to_string();
+        assert_eq!(error, format!("no node responds at {url} (connection refused)"));
     }
 
     #[tokio::test]
-    async fn an_invalid_answer_and_a_failed_connection_are_different_errors() {
+    async fn an_invalid_response_and_a_failed_connection_are_different_errors() {
         let (url, server) = serve("SSH-2.0-Open\r\n\r\n");
-        let error = send(Way::Url(&url, None), "/", None).await.unwrap_err();
+        let error = send(Endpoint::Url(&url, None), "/", None).await.unwrap_err();
         assert!(matches!(error, CallError::Broken { .. }), "{error}");
         server.join().unwrap();
     }
@@ -226,7 +230,7 @@ mod tests {
     #[tokio::test]
     async fn an_address_that_is_none_is_refused() {
         for url in ["https://h", "127.0.0.1:8080", "http://"] {
-            let error = send(Way::Url(url, None), "/", None).await.unwrap_err();
+            let error = send(Endpoint::Url(url, None), "/", None).await.unwrap_err();
             assert!(matches!(error, CallError::Address { .. }), "{url}: {error}");
         }
     }

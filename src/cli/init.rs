@@ -8,7 +8,7 @@ use std::os::unix::fs::DirBuilderExt as _;
 use std::path::Path;
 
 use erlmcp_peer::{ClusterSecret, create_private_file, random};
-use erlmcp_raft::{Identity, Init};
+use erlmcp_raft::{Init, NodeIdentity};
 use serde_json::json;
 
 use super::args::InitArgs;
@@ -28,7 +28,7 @@ const TOKEN_BYTES: usize = 32;
 /// Outcome of `init`.
 #[derive(Debug)]
 pub(super) struct Done {
-    pub(super) identity: Identity,
+    pub(super) identity: NodeIdentity,
     outcome: Init,
     pub(super) made_secret: bool,
     made_token: bool,
@@ -51,7 +51,7 @@ pub(super) fn make(config: &Config, join: Option<&str>) -> Result<Done, CliError
     let secret_file = &config.secret_file;
     let has_secret = secret_file.exists();
     if !has_secret && !founder {
-        return Err(CliError::Identity(format!(
+        return Err(CliError::NodeIdentity(format!(
             "the cluster secret {} is missing, and node {} needs it to join. On the machine of node 1, run \
              init for node 1 first. On another machine, copy that file from node 1 (mode 600), or name it \
              in ERLMCP_CLUSTER_SECRET_FILE",
@@ -60,14 +60,14 @@ pub(super) fn make(config: &Config, join: Option<&str>) -> Result<Done, CliError
         )));
     }
     // A new secret would belong to another cluster than the node.
-    if !has_secret && Identity::exists(&config.node_dir) {
+    if !has_secret && NodeIdentity::exists(&config.node_dir) {
         return Err(lost_secret(config));
     }
-    let fail = |error: &dyn std::error::Error| CliError::Identity(error.to_string());
+    let fail = |error: &dyn std::error::Error| CliError::NodeIdentity(error.to_string());
     private_dir(&config.node_dir)?;
     let secret = ClusterSecret::open(secret_file, founder).map_err(|error| fail(&error))?;
-    let (identity, outcome) =
-        Identity::init(&config.node_dir, config.node_id, founder, &secret).map_err(|error| fail(&error))?;
+    let (identity, outcome) = NodeIdentity::init(&config.node_dir, config.node_id, founder, &secret)
+        .map_err(|error| fail(&error))?;
     let made_token = make_token(&config.admin_token_file)?;
     if let Some(address) = join {
         let path = config.node_dir.join(JOIN_FILE);
@@ -82,7 +82,7 @@ pub(super) fn make(config: &Config, join: Option<&str>) -> Result<Done, CliError
 
 /// Advice where a node is left without the secret of its cluster.
 pub(super) fn lost_secret(config: &Config) -> CliError {
-    CliError::Identity(format!(
+    CliError::NodeIdentity(format!(
         "the cluster secret {} is missing, but {} belongs to node {} of that cluster. Copy the file from \
          another node (mode 600), or name it in ERLMCP_CLUSTER_SECRET_FILE. For a new cluster, move the \
          directory away",
@@ -129,7 +129,7 @@ fn as_text(config: &Config, args: &InitArgs, done: &Done) -> String {
 }
 
 fn as_json(config: &Config, done: &Done) -> String {
-    let answer = json!({
+    let response = json!({
         "node": config.node_id,
         "cluster": done.identity.cluster_id,
         "founder": done.identity.founder,
@@ -142,7 +142,7 @@ fn as_json(config: &Config, done: &Done) -> String {
         "secret_file": config.secret_file,
         "token_file": config.admin_token_file,
     });
-    format!("{answer:#}\n")
+    format!("{response:#}\n")
 }
 
 #[cfg(test)]

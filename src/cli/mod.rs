@@ -5,8 +5,8 @@
 
 mod admin;
 mod args;
-mod ask;
 mod budget;
+mod client;
 mod doctor;
 mod ensure;
 mod error;

@@ -1,4 +1,4 @@
-//! Format of answers: aligned tables, colours only on a terminal, and output that survives a closed pipe.
+//! Format of responses: aligned tables, colours only on a terminal, and output that survives a closed pipe.
 
 use std::io::{self, ErrorKind, IsTerminal as _, Write as _};
 

@@ -8,30 +8,30 @@ use serde_json::json;
 
 use super::admin::act;
 use super::args::{ClientArgs, SetQuotaArgs};
-use super::ask;
+use super::client;
 use super::error::CliError;
 use super::paint::{Grid, Paint, Tone, printable, printable_lines};
 use super::status::page;
 use crate::api::{NodeShare, QuotaChange, QuotaReport, SetQuota};
 
-/// Path of the report and of the order.
+/// Path of the report and of the request.
 const PATH: &str = "/cluster/quota";
 
 pub(super) async fn show(args: &ClientArgs) -> Result<String, CliError> {
-    let candidates = ask::for_view(args)?;
+    let candidates = client::for_view(args)?;
     let draw = |_: &str, report: QuotaReport| draw(&report, Paint::for_stdout());
-    page(ask::get(&candidates, PATH).await?, args.json, draw)
+    page(client::get(&candidates, PATH).await?, args.json, draw)
 }
 
 pub(super) async fn set(args: &SetQuotaArgs) -> Result<String, CliError> {
-    let candidates = ask::for_action(&args.operate, None)?;
-    let order = json!(SetQuota {
+    let candidates = client::for_action(&args.operate, None)?;
+    let request = json!(SetQuota {
         connections: args.connections,
         lease_ms: args.lease_ms,
         guaranteed_percent: args.guaranteed_percent,
     });
     let draw = |_: &str, change: QuotaChange| printable_lines(&change.to_string());
-    act(&args.operate, &candidates, PATH, &order, draw).await
+    act(&args.operate, &candidates, PATH, &request, draw).await
 }
 
 /// The report as a page: a line for the whole, then a table by node.
@@ -51,7 +51,7 @@ fn draw(report: &QuotaReport, paint: Paint) -> String {
     let mut grid = Grid::head(&head);
     for node in &report.nodes {
         let tone = |column| match (column, node.state.as_str()) {
-            ("STATE", "draining" | "orphan" | "away") | ("WAITS BECAUSE", _) => Tone::Warn,
+            ("STATE", "draining" | "orphan" | "away") | ("REASON", _) => Tone::Warn,
             ("STATE", "live") => Tone::Good,
             _ => Tone::Plain,
         };
@@ -68,33 +68,33 @@ fn draw(report: &QuotaReport, paint: Paint) -> String {
 mod tests {
     use super::*;
 
-    const ANSWER: &str = r#"{
+    const RESPONSE: &str = r#"{
         "connections": 1000, "lease_ms": 30000,
         "granted": 1200, "free": 0, "in_use": 900, "is_over": true,
         "nodes": [
             {"node": 1, "name": "a", "granted": 800, "in_use": 700, "wanted": 850, "ceiling": 4000,
              "target": 666, "lease_ms": 30000, "renewed_ago_ms": 1200, "expires_in_ms": 29907,
-             "state": "live", "waits_because": "the limit was lowered below what is granted"},
+             "state": "live", "reason": "the limit was lowered below what is granted"},
             {"node": 2, "granted": 400, "in_use": 200, "wanted": 200, "ceiling": 4000,
              "lease_ms": "never", "state": "orphan"},
             {"node": 3, "granted": 0, "in_use": 0, "wanted": 0, "state": "none", "new": 7},
-            {"node": 4, "granted": 250, "kept": 250, "renewed_ago_ms": 50000, "state": "away"}
+            {"node": 4, "granted": 250, "guaranteed": 250, "renewed_ago_ms": 50000, "state": "away"}
         ]
     }"#;
 
     #[test]
     fn a_report_is_a_page() {
-        let page = draw(&serde_json::from_str(ANSWER).unwrap(), Paint::off());
+        let page = draw(&serde_json::from_str(RESPONSE).unwrap(), Paint::off());
         let wanted = "\
 limit 1000: 1200 granted, 900 in use, 0 free; lease 30 s
 nodes hold more than the limit; no connection is closed, the limit takes effect as connections end
 
-NODE  STATE   GRANTED  KEEPS  IN USE  WANTED  CEILING  TARGET  LEASE  RENEWED   ENDS IN  WAITS BECAUSE
-1 a   live    800      -      700     850     4000     666     30 s   1 s ago   29 s     the limit was \
+NODE  STATE   GRANTED  GUARANTEED  IN USE  WANTED  CEILING  TARGET  LEASE  RENEWED   ENDS IN  REASON
+1 a   live    800      -           700     850     4000     666     30 s   1 s ago   29 s     the limit was \
 lowered below what is granted
-2     orphan  400      -      200     200     4000     -       never  -         -        -
-3     none    0        -      0       0       -        -       -      -         -        -
-4     away    250      250    -       -       -        -       -      50 s ago  -        -
+2     orphan  400      -           200     200     4000     -       never  -         -        -
+3     none    0        -           0       0       -        -       -      -         -        -
+4     away    250      250         -       -       -        -       -      50 s ago  -        -
 
 node 4 has been away for 50 s and keeps 250 connections; if it is lost for good: erlmcp-node remove --id \
 4 --dead --now

@@ -21,7 +21,7 @@ pub fn run<E: Display>(run_node: impl FnOnce(Launch) -> Result<(), E>) -> ExitCo
         Command::Config { command: ConfigCommand::Show(args), config } => show::show(args, config),
         Command::Doctor(args) => doctor::doctor(args),
         Command::Completions { shell } => Ok(completions(*shell)),
-        asking => ask(asking),
+        other => call_node(other),
     };
     match said.and_then(|text| paint::print(&text)) {
         Ok(()) => ExitCode::SUCCESS,
@@ -34,13 +34,13 @@ pub fn run<E: Display>(run_node: impl FnOnce(Launch) -> Result<(), E>) -> ExitCo
 
 /// Reports a failure outside of user commands, and returns its exit code.
 #[must_use]
-pub fn fail(why: &str) -> ExitCode {
-    paint::complain(why);
+pub fn fail(reason: &str) -> ExitCode {
+    paint::complain(reason);
     ExitCode::FAILURE
 }
 
 /// Commands that talk to a node: they wait for one thing at a time, so one thread does.
-fn ask(command: &Command) -> Result<String, CliError> {
+fn call_node(command: &Command) -> Result<String, CliError> {
     let runtime = tokio::runtime::Builder::new_current_thread()
         .enable_all()
         .build()

@@ -4,7 +4,7 @@
 
 use serde_json::{Value as Json, json};
 
-use crate::config::{self, Config, Key, LISTS, Origin, keys};
+use crate::config::{self, Config, Key, LISTS, ValueSource, keys};
 use crate::telemetry;
 
 use super::args::{ConfigArgs, ShowArgs};
@@ -44,7 +44,7 @@ pub(super) fn show(args: &ShowArgs, from: &ConfigArgs) -> Result<String, CliErro
 
 /// The line about OpenTelemetry variables that are no keys, or "". Their values can be secrets.
 fn otel_notice(shown: &[Row]) -> String {
-    let is_key = |name: &str| shown.iter().any(|row| row.origin == Origin::Environment(name.to_owned()));
+    let is_key = |name: &str| shown.iter().any(|row| row.origin == ValueSource::Environment(name.to_owned()));
     let names = std::env::vars_os().filter_map(|(name, _)| name.into_string().ok());
     let mut others: Vec<String> = names.filter(|name| name.starts_with("OTEL_") && !is_key(name)).collect();
     others.sort();
@@ -59,7 +59,7 @@ fn otel_notice(shown: &[Row]) -> String {
 struct Row {
     path: String,
     value: toml::Value,
-    origin: Origin,
+    origin: ValueSource,
     key: &'static Key,
 }
 
@@ -114,7 +114,7 @@ fn hide(key: &Key, value: &toml::Value) -> toml::Value {
 fn as_table(rows: &[Row], paint: Paint) -> String {
     let mut grid = Grid::head(&["KEY", "VALUE", "UNIT", "FROM"]);
     for row in rows {
-        let is_default = row.origin == Origin::Default;
+        let is_default = row.origin == ValueSource::Default;
         grid.row(vec![
             (row.path.clone(), Tone::Plain),
             (row.value.to_string(), if is_default { Tone::Plain } else { Tone::Strong }),
@@ -158,7 +158,7 @@ mod tests {
         let shown = rows(&config("[raft]\nheartbeat_ms = 50\n"));
         assert_eq!(shown.len(), keys().filter(|key| !config::is_listed(key)).count());
         let changed = shown.iter().find(|row| row.path == "raft.heartbeat_ms").unwrap();
-        assert!(matches!(changed.origin, Origin::File(_)));
+        assert!(matches!(changed.origin, ValueSource::File(_)));
     }
 
     #[test]

@@ -95,7 +95,7 @@ fn must_be_initialised(config: &Config) -> Result<(), CliError> {
         return Ok(());
     }
     let (dir, id) = (config.node_dir.display(), config.node_id);
-    Err(CliError::Identity(format!("{dir} contains no node. Create it with: erlmcp-node init --id {id}")))
+    Err(CliError::NodeIdentity(format!("{dir} contains no node. Create it with: erlmcp-node init --id {id}")))
 }
 
 /// A node without room for a client would start, look healthy and refuse all clients, including operators.

@@ -3,7 +3,7 @@
 use serde_json::json;
 
 use super::args::{AdminArgs, TestUpstreamArgs};
-use super::ask;
+use super::client;
 use super::error::CliError;
 use super::paint::{Grid, Paint, Tone, print};
 use super::settings;
@@ -17,9 +17,10 @@ use crate::util::clock;
 const PREFIX_CHARS_MAX: usize = 32;
 
 pub(super) async fn list(args: &AdminArgs) -> Result<String, CliError> {
-    let candidates = ask::for_action(args, None)?;
-    let answer = ask::operate(&candidates, args.token_file.as_deref(), "/cluster/upstreams", None).await?;
-    page(answer, args.json, |_, all: Vec<api::Upstream>| {
+    let candidates = client::for_action(args, None)?;
+    let response =
+        client::operate(&candidates, args.token_file.as_deref(), "/cluster/upstreams", None).await?;
+    page(response, args.json, |_, all: Vec<api::Upstream>| {
         if all.is_empty() {
             return "no upstream is configured\n".to_string();
         }
@@ -116,7 +117,7 @@ fn prefix_of(upstream: &Upstream, are_several: bool) -> &str {
 fn of_one(upstream: &Upstream) -> Vec<String> {
     let name = &upstream.name;
     let mut warnings = Vec::new();
-    warnings.extend(missing_program(upstream).map(|why| format!("upstream \"{name}\": {why}")));
+    warnings.extend(missing_program(upstream).map(|reason| format!("upstream \"{name}\": {reason}")));
     let prefix = prefix_of(upstream, true);
     let is_plain = prefix.bytes().all(|b| b.is_ascii_alphanumeric() || b"_-".contains(&b));
     if !is_plain || prefix.len() > PREFIX_CHARS_MAX {

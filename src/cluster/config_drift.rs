@@ -18,8 +18,8 @@ use crate::util::clock;
 const PATH: &str = "/peer/v1/upstreams";
 /// Interval between two comparisons.
 const COMPARE_EVERY: Duration = Duration::from_secs(5);
-/// Time for the answer of one node.
-const ANSWER_TIME: Duration = Duration::from_secs(2);
+/// Time for the response of one node.
+const RESPONSE_TIME: Duration = Duration::from_secs(2);
 /// Time for which a difference lasts before it is reported, in milliseconds.
 const REPORT_AFTER_MS: u64 = 30_000;
 
@@ -28,23 +28,23 @@ type Fingerprints = BTreeMap<String, String>;
 
 /// The upstreams of this node, and how other nodes differ.
 #[derive(Clone, Default)]
-pub(crate) struct Alike(Arc<AlikeInner>);
+pub(crate) struct ConfigDrift(Arc<DriftInner>);
 
 #[derive(Default)]
-struct AlikeInner {
+struct DriftInner {
     own: Mutex<Option<Arc<Upstreams>>>,
     /// By node: since when it differs, in milliseconds of this node's clock, and how.
     others: Mutex<BTreeMap<u64, (u64, String)>>,
 }
 
-impl Alike {
-    /// `routes` with the answer for other nodes.
+impl ConfigDrift {
+    /// `routes` with the response for other nodes.
     pub(crate) fn routes(&self) -> PeerRoutes {
         PeerRoutes::default().post(
             PATH,
             0,
             self,
-            |alike, _| async move { Ok(to_body(&alike.fingerprints())) },
+            |drift, _| async move { Ok(to_body(&drift.fingerprints())) },
         )
     }
 
@@ -69,10 +69,11 @@ impl Alike {
             let members = replica.others();
             self.0.others.lock().retain(|node, _| members.contains_key(node));
             for (node, target) in members {
-                let asked = client.post(&target, PeerChannel::Control, PATH, Bytes::new(), ANSWER_TIME).await;
+                let asked =
+                    client.post(&target, PeerChannel::Control, PATH, Bytes::new(), RESPONSE_TIME).await;
                 let theirs =
-                    asked.ok().and_then(|answer| serde_json::from_slice::<Fingerprints>(&answer).ok());
-                // A node that is away, or too old for this question, does not count as different.
+                    asked.ok().and_then(|response| serde_json::from_slice::<Fingerprints>(&response).ok());
+                // A node that is away, or too old for this request, does not count as different.
                 let how = theirs.and_then(|theirs| difference(&self.fingerprints(), &theirs));
                 let mut others = self.0.others.lock();
                 match how {

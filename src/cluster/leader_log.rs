@@ -50,21 +50,27 @@ pub(crate) async fn watch(replica: ReplicaHandle, election_max_ms: u64) {
 /// The loss in words, for node `me`. `is_start`: there was no contact since its start.
 fn lost(view: &View, me: NodeId, is_start: bool) -> String {
     let nodes = view.ledger.members().len();
-    let kept = view.ledger.shares().get(&me).map_or(0, |share| share.kept);
+    let guaranteed = view.ledger.shares().get(&me).map_or(0, |share| share.guaranteed);
     if is_start {
-        let served =
-            if kept > 0 { format!("serves up to {kept} clients") } else { "refuses clients".to_owned() };
+        let served = if guaranteed > 0 {
+            format!("serves up to {guaranteed} clients")
+        } else {
+            "refuses clients".to_owned()
+        };
         return format!(
-            "this node belongs to a cluster of {nodes} nodes, and too few of the others answer. Start them, \
+            "this node belongs to a cluster of {nodes} nodes, and too few of the others respond. Start them, \
              or use another --data-dir for a separate cluster. Until then this node {served}"
         );
     }
     let served = match view.ledger.limits().lease_ms {
-        Some(ms) if kept == 0 => format!("serves its clients for up to {} s", ms / 1000),
-        Some(ms) => format!("goes on serving its clients, after {} s at most {kept} of them", ms / 1000),
+        Some(ms) if guaranteed == 0 => format!("serves its clients for up to {} s", ms / 1000),
+        Some(ms) => {
+            format!("goes on serving its clients, after {} s at most {guaranteed} of them", ms / 1000)
+        }
         None => "goes on serving its clients".to_owned(),
     };
     format!(
-        "no contact with a leader: too few of the {nodes} nodes of the cluster answer this node. It {served}"
+        "no contact with a leader: too few of the {nodes} nodes of the cluster respond to this node. It \
+         {served}"
     )
 }

@@ -1,4 +1,4 @@
-//! Calls that wait on this node while their clients answer at another one.
+//! Calls that wait on this node while their clients respond at another one.
 
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
@@ -11,7 +11,7 @@ use tokio_util::task::AbortOnDropHandle;
 use crate::config::Http;
 use crate::exchange::Exchange;
 use crate::mcp::RequestStates;
-use crate::relay::{self, Relay, RelayedAnswer};
+use crate::relay::{self, Relay, RelayedResponse};
 
 /// Bytes of a request beside those that the client has sent.
 const REST_BYTES: usize = 4096;
@@ -31,22 +31,22 @@ impl WaitingCalls {
         WaitingCalls { states, exchange: Arc::default() }
     }
 
-    /// The way to those on other nodes.
+    /// The route to those on other nodes.
     pub(crate) fn relay(&self, replica: ReplicaHandle, http: &Http) -> Relay {
         let (client, longest) = (replica.client.clone(), Duration::from_millis(http.request_max_ms));
         Relay::new(self.states.clone(), client, Box::new(move |node| replica.target(node)), longest)
     }
 
-    /// `routes` with the one on which answers to them arrive. They are served on the runtime of this call,
+    /// `routes` with the one on which responses to them arrive. They are served on the runtime of this call,
     /// away from the threads of Raft.
     pub(crate) fn routes(&self, routes: PeerRoutes, http: &Http) -> PeerRoutes {
         let (state, bytes_max) =
             ((self.exchange.clone(), Handle::current()), http.body_bytes_max + REST_BYTES);
         routes.post(relay::PATH, bytes_max, &state, |(exchange, data), request| async move {
-            let lost = || RelayedAnswer { messages: Vec::new(), outcome: Err(RequestStates::refusal()) };
+            let lost = || RelayedResponse { messages: Vec::new(), outcome: Err(RequestStates::refusal()) };
             let Some(exchange) = exchange.get().cloned() else { return Ok(to_body(&lost())) };
             // Given up if the other node gives up.
-            let serving = AbortOnDropHandle::new(data.spawn(exchange.answer_relayed(request.read()?)));
+            let serving = AbortOnDropHandle::new(data.spawn(exchange.respond_to_relayed(request.read()?)));
             Ok(to_body(&serving.await.unwrap_or_else(|_| lost())))
         })
     }

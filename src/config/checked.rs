@@ -79,16 +79,16 @@ impl Config {
             Ok(sections) => sections,
             Err(error) => unreachable!("the table of keys and the structs of the sections differ: {error}"),
         };
-        let mut check = Check { node_id, settings: &settings, sections: &sections, faults: Vec::new() };
+        let mut check = Check { node_id, settings: &settings, sections: &sections, errors: Vec::new() };
         check.order();
         check.lists();
         check.clients();
         let ports = check.ports();
         check.exposure(&ports);
         check.reachability(&ports);
-        let faults = check.faults;
-        if !faults.is_empty() {
-            return Err(ConfigError { faults });
+        let errors = check.errors;
+        if !errors.is_empty() {
+            return Err(ConfigError { errors });
         }
         let told = told_address(&sections, node_id).map(|(_, address)| address.to_string());
         let peer_advertise = told.unwrap_or_else(|| ports.peer.to_string());
@@ -127,14 +127,14 @@ struct Check<'a> {
     node_id: u64,
     settings: &'a Settings,
     sections: &'a Sections,
-    faults: Vec<Problem>,
+    errors: Vec<Problem>,
 }
 
 impl Check<'_> {
-    fn fault(&mut self, key: &str, value: impl ToString, wanted: impl Into<String>) {
+    fn error(&mut self, key: &str, value: impl ToString, wanted: impl Into<String>) {
         let origin = self.settings.origin(key);
         let (key, value, wanted) = (key.to_string(), value.to_string(), wanted.into());
-        self.faults.push(Problem::Value { origin, key, value, wanted });
+        self.errors.push(Problem::Value { origin, key, value, wanted });
     }
 
     /// Pairs of keys of which one bounds the other.
@@ -143,10 +143,10 @@ impl Check<'_> {
         let (heartbeat, min, max) = (s.raft.heartbeat_ms, s.raft.election_min_ms, s.raft.election_max_ms);
         if heartbeat.saturating_mul(2) > min {
             let wanted = format!("at most half of raft.election_min_ms, which is {min}");
-            self.fault("raft.heartbeat_ms", heartbeat, wanted);
+            self.error("raft.heartbeat_ms", heartbeat, wanted);
         }
         if max <= min {
-            self.fault(
+            self.error(
                 "raft.election_max_ms",
                 max,
                 format!("more than raft.election_min_ms, which is {min}"),
@@ -154,7 +154,7 @@ impl Check<'_> {
         }
         for (key, kind) in [("http.listen", s.http.listen), ("peer.listen", s.peer.listen)] {
             if kind == Listen::Off {
-                self.fault(key, "\"off\"", "\"auto\" or an address; a node needs it");
+                self.error(key, "\"off\"", "\"auto\" or an address; a node needs it");
             }
         }
     }
@@ -165,7 +165,7 @@ impl Check<'_> {
         let mut ids = BTreeSet::new();
         for (index, node) in s.cluster.nodes.iter().enumerate() {
             if !ids.insert(node.id) {
-                self.fault(&format!("cluster.nodes[{index}].id"), node.id, "a number that no other node has");
+                self.error(&format!("cluster.nodes[{index}].id"), node.id, "a number that no other node has");
             }
         }
         let mut names = BTreeSet::new();
@@ -173,14 +173,14 @@ impl Check<'_> {
             let key = |name: &str| format!("upstream[{index}].{name}");
             if !names.insert(upstream.name.as_str()) {
                 let value = format!("\"{}\"", upstream.name);
-                self.fault(&key("name"), value, "a name that no other upstream has");
+                self.error(&key("name"), value, "a name that no other upstream has");
             }
             if upstream.command.is_some() == upstream.url.is_some() {
                 let value = format!("\"{}\"", upstream.name);
-                self.fault(&key("name"), value, "given either command or url, and not both");
+                self.error(&key("name"), value, "given either command or url, and not both");
             }
             if let Some(url) = upstream.url.as_ref().filter(|url| !is_http(url)) {
-                self.fault(
+                self.error(
                     &key("url"),
                     format!("\"{url}\""),
                     "an address that begins with http:// or https://",
@@ -196,7 +196,7 @@ impl Check<'_> {
         ];
         for (key, list) in lists {
             for text in list.iter().filter(|text| network(text).is_none()) {
-                self.fault(
+                self.error(
                     key,
                     format!("\"{text}\""),
                     "an IP address or a block of them, such as \"10.0.0.7\", \"10.0.0.0/8\" or \"fd00::/8\"",
@@ -204,8 +204,9 @@ impl Check<'_> {
             }
         }
         for text in self.sections.limits.tools.iter().filter(|text| tool_rate(text).is_none()) {
-            let wanted = "the name of a tool and its calls a second, such as \"search=2\" or \"github__*=5\"";
-            self.fault("limits.tools", format!("\"{text}\""), wanted);
+            let wanted =
+                "the name of a tool and its calls per second, such as \"search=2\" or \"github__*=5\"";
+            self.error("limits.tools", format!("\"{text}\""), wanted);
         }
     }
 
@@ -221,7 +222,7 @@ impl Check<'_> {
         if uses_auto && highest > u64::from(u16::MAX) {
             let wanted =
                 format!("so that port_base + {ADMIN_OFFSET} + id ({highest}) is a port, at most 65535");
-            self.fault("cluster.port_base", base, wanted);
+            self.error("cluster.port_base", base, wanted);
         }
         let auto = |port: u64| {
             SocketAddr::new(IpAddr::V4(Ipv4Addr::LOCALHOST), u16::try_from(port).unwrap_or(u16::MAX))
@@ -250,11 +251,11 @@ impl Check<'_> {
             let mut others = self.sections.cluster.nodes.iter().filter(|node| node.id != self.node_id);
             if let Some(other) = others.find(|node| !is_local(&node.peer)) {
                 let wanted = format!("an address that node {} at {} can reach", other.id, other.peer);
-                self.fault(&key, format!("\"{told}\""), wanted);
+                self.error(&key, format!("\"{told}\""), wanted);
             }
         } else if ports.peer.ip().is_loopback() && ports.peer.port() == listened_on(told).port() {
             let wanted = format!("\"auto\", because the other nodes use {told} to reach this one ({key})");
-            self.fault("peer.listen", format!("\"{}\"", ports.peer), wanted);
+            self.error("peer.listen", format!("\"{}\"", ports.peer), wanted);
         }
     }
 
@@ -268,7 +269,7 @@ impl Check<'_> {
         for (key, address) in all.into_iter().filter_map(|(key, address)| Some((key, address?))) {
             if !address.ip().to_canonical().is_loopback() {
                 let origin = self.settings.origin(key);
-                self.faults.push(Problem::Insecure { origin, key, address });
+                self.errors.push(Problem::Insecure { origin, key, address });
             }
         }
     }

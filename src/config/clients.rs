@@ -35,10 +35,10 @@ section! {
     /// the highest use gets status 408 for its oldest message. With little memory, the node lowers this value
     /// to a sixteenth of it.
     bodies_bytes_max: usize = 50_331_648, 1_048_576..=1_099_511_627_776, "bytes";
-    /// Memory limit for large answers that clients have not read yet. If it is exceeded, the client with the
-    /// highest use loses the connection with its oldest one. With little memory, the node lowers this value
-    /// to an eighth of it.
-    answers_bytes_max: usize = 100_663_296, 1_048_576..=1_099_511_627_776, "bytes";
+    /// Memory limit for large responses that clients have not read yet. If it is exceeded, the client with
+    /// the highest use loses the connection with its oldest one. With little memory, the node lowers this
+    /// value to an eighth of it.
+    responses_bytes_max: usize = 100_663_296, 1_048_576..=1_099_511_627_776, "bytes";
     /// Time from connecting to the end of the first request. Slower clients are disconnected.
     first_message_timeout_ms: u64 = 10_000, 100..=600_000, "milliseconds";
     /// Time limit for a request. Progress reports extend it. The default is above the 60 s of client SDKs, so
@@ -48,7 +48,7 @@ section! {
     request_max_ms: u64 = 600_000, 100..=604_800_000, "milliseconds";
     /// Interval of comments on quiet event streams, so that load balancers do not close them.
     sse_keepalive_ms: u64 = 15_000, 1000..=600_000, "milliseconds";
-    /// A call in a session that takes longer is answered as an event stream, which survives a lost
+    /// A call in a session that takes longer gets its response as an event stream, which survives a lost
     /// connection.
     sse_after_ms: u64 = 1000, 0..=600_000, "milliseconds";
     /// Connection limit of this node over all transports. If connections.per_node is lower, that applies.
@@ -56,7 +56,7 @@ section! {
 }
 
 section! {
-    /// Clients over plain TCP: one JSON-RPC message a line.
+    /// Clients over plain TCP: one JSON-RPC message per line.
     Tcp: Default = "tcp";
 
     /// Address for clients over plain TCP. "auto" is 127.0.0.1 with the port from port_base, "off" opens no
@@ -75,10 +75,10 @@ section! {
     per_node: u32 = 25_000, 1..=1_000_000, "connections";
     /// A connection without a running request or open stream is closed after this time.
     idle_timeout_s: u64 = 300, 1..=86_400, "seconds";
-    /// If the node is full, a new client replaces the connection that has been idle longest, if that is at
+    /// If the node is full, a new client evicts the connection that has been idle longest, if that is at
     /// least this time.
-    make_room_idle_ms: u64 = 5_000, 100..=3_600_000, "milliseconds";
-    /// New connections that this node takes each second. Further ones wait in the listen queue.
+    evict_idle_ms: u64 = 5_000, 100..=3_600_000, "milliseconds";
+    /// New connections that this node takes per second. Further ones wait in the listen queue.
     accept_per_second: u32 = 5_000, 1..=1_000_000, "connections";
     /// Kernel send and receive buffer of each client connection (SO_SNDBUF, SO_RCVBUF). 0 leaves both to the
     /// kernel's autotuning. The kernel caps other values at net.core.wmem_max and net.core.rmem_max.
@@ -94,22 +94,22 @@ section! {
     /// Limits of one client.
     Limits: Default = "limits";
 
-    /// Unanswered requests of one session or connection.
+    /// Requests in flight of one session or connection.
     requests_in_flight: u32 = 100, 1..=100_000, "requests";
     /// Apply the rates below. They are off by default because clients have no credentials yet: one counts as
     /// its address, which many agents may share. Behind a load balancer, set http.trusted_proxies as well.
     enabled: bool = false, Kind::Bool;
-    /// New connections of one address each second, and 200 at once. Trusted proxies have no such limit.
+    /// New connections of one address per second, and 200 at once. Trusted proxies have no such limit.
     connections_per_second_per_address: u32 = 100, 1..=1_000_000, "connections";
-    /// Messages of one client each second, and twice as many at once.
+    /// Messages of one client per second, and twice as many at once.
     messages_per_second: u32 = 100, 1..=1_000_000, "messages";
-    /// Tool calls of one client each second, and twice as many at once.
+    /// Tool calls of one client per second, and twice as many at once.
     tool_calls_per_second: u32 = 50, 1..=1_000_000, "calls";
-    /// Subscriptions of one client each second, and 1,000 at once.
+    /// Subscriptions of one client per second, and 1,000 at once.
     subscriptions_per_second: u32 = 20, 1..=1_000_000, "subscriptions";
-    /// Calls of single tools by one client each second, for example "search=2" or "github__*=5".
+    /// Calls of single tools by one client per second, for example "search=2" or "github__*=5".
     tools: Vec<String> = [], Kind::Texts;
-    /// Refusals within a minute after which an address is blocked: its new connections get no answer for
+    /// Refusals within a minute after which an address is blocked: its new connections get no response for
     /// block_s. 0 turns blocking off.
     block_after_violations: u32 = 1_000, 0..=1_000_000, "refusals";
     /// Time for which an address stays blocked. To end it earlier run `erlmcp-node limits unblock`.
@@ -132,7 +132,7 @@ section! {
     /// exceeded, the client with the highest use loses its longest idle session. With little memory, the node
     /// lowers this value to an eighth of it.
     bytes_max: usize = 134_217_728, 65_536..=1_099_511_627_776, "bytes";
-    /// Time limit for the answer to a question that a tool asks its user.
+    /// Time limit for the response to an input request of a tool (elicitation).
     elicitation_timeout_s: u64 = 600, 1..=86_400, "seconds";
 }
 
@@ -140,17 +140,18 @@ section! {
     /// Stopping a node.
     Drain: Default = "drain";
 
-    /// Time between SIGTERM and the end of service. /readyz answers 503 meanwhile, so that load balancers
-    /// stop sending clients.
+    /// Time between SIGTERM and the end of service. /readyz responds with 503 meanwhile, so that load
+    /// balancers stop sending clients.
     notice_ms: u64 = 2000, 0..=600_000, "milliseconds";
     /// Time for running requests to finish after that. A second SIGTERM stops the node at once.
     timeout_ms: u64 = 10_000, 0..=3_600_000, "milliseconds";
-    /// Connections that a stopping node closes each second, so that the other nodes can take them. It closes
+    /// Connections that a stopping node closes per second, so that the other nodes can take them. It closes
     /// them faster if drain.timeout_ms would not be enough.
     close_per_second: u32 = 500, 1..=1_000_000, "connections";
 }
 
-/// An entry of `limits.tools`: the name of a tool, whether it is only the start of names, and calls a second.
+/// An entry of `limits.tools`: the name of a tool, whether it is only the start of names, and calls per
+/// second.
 #[must_use]
 pub fn tool_rate(text: &str) -> Option<(String, bool, u32)> {
     let (name, rate) = text.rsplit_once('=')?;

@@ -62,7 +62,7 @@ section! {
     election_max_ms: u64 = 750, 100..=120_000, "milliseconds";
     /// Number of log entries between two snapshots. A higher value makes the start slower.
     snapshot_after_entries: u64 = 5000, 100..=10_000_000, "entries";
-    /// A voting node that does not answer for this time is replaced by a standby node. Must be longer than a
+    /// A voting node that does not respond for this time is replaced by a learner. Must be longer than a
     /// restart.
     dead_voter_after_ms: u64 = 30_000, 1000..=86_400_000, "milliseconds";
     /// Memory for the cache of the data store.

@@ -1,6 +1,6 @@
 //! Errors of a configuration: the source, the key, its value, and the allowed values.
 //!
-//! All faults are collected, so that a user mends a file once and not fault by fault.
+//! All errors are collected, so that a user mends a file once and not error by error.
 
 use std::fmt;
 use std::net::SocketAddr;
@@ -8,7 +8,7 @@ use std::path::PathBuf;
 
 /// Source that set a key. Later ones override earlier ones.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Origin {
+pub enum ValueSource {
     /// The default value.
     Default,
     /// A file.
@@ -19,12 +19,12 @@ pub enum Origin {
     Flag(String),
 }
 
-impl fmt::Display for Origin {
+impl fmt::Display for ValueSource {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
-            Origin::Default => write!(f, "default"),
-            Origin::File(path) => write!(f, "{}", path.display()),
-            Origin::Environment(name) | Origin::Flag(name) => write!(f, "{name}"),
+            ValueSource::Default => write!(f, "default"),
+            ValueSource::File(path) => write!(f, "{}", path.display()),
+            ValueSource::Environment(name) | ValueSource::Flag(name) => write!(f, "{name}"),
         }
     }
 }
@@ -54,7 +54,7 @@ pub enum Problem {
     #[error("{origin}: unknown key {key}{}", hint(*nearest))]
     Unknown {
         /// Source that named it.
-        origin: Origin,
+        origin: ValueSource,
         /// Name that is not known.
         key: String,
         /// Known name that it resembles.
@@ -64,7 +64,7 @@ pub enum Problem {
     #[error("{origin}: {key} is {value}; it must be {wanted}")]
     Value {
         /// Source that set it.
-        origin: Origin,
+        origin: ValueSource,
         /// The key.
         key: String,
         /// Value that it was set to, shortened.
@@ -76,7 +76,7 @@ pub enum Problem {
     #[error("{origin}: {key} is missing; it must be {wanted}")]
     Missing {
         /// Source in which it is missing.
-        origin: Origin,
+        origin: ValueSource,
         /// The key.
         key: String,
         /// Values that it may have.
@@ -90,7 +90,7 @@ pub enum Problem {
     )]
     Insecure {
         /// Source that set it.
-        origin: Origin,
+        origin: ValueSource,
         /// The key.
         key: &'static str,
         /// The address.
@@ -106,21 +106,21 @@ fn hint(nearest: Option<&str>) -> String {
 #[derive(Debug)]
 pub struct ConfigError {
     /// At least one.
-    pub faults: Vec<Problem>,
+    pub errors: Vec<Problem>,
 }
 
 impl ConfigError {
     /// Whether the only thing wrong is that a client port is open to others.
     #[must_use]
     pub fn is_insecure_bind(&self) -> bool {
-        self.faults.iter().all(|fault| matches!(fault, Problem::Insecure { .. }))
+        self.errors.iter().all(|error| matches!(error, Problem::Insecure { .. }))
     }
 }
 
 impl fmt::Display for ConfigError {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        for (i, fault) in self.faults.iter().enumerate() {
-            write!(f, "{}{fault}", if i == 0 { "" } else { "\n" })?;
+        for (i, error) in self.errors.iter().enumerate() {
+            write!(f, "{}{error}", if i == 0 { "" } else { "\n" })?;
         }
         Ok(())
     }

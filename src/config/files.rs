@@ -42,12 +42,12 @@ impl FilesPlan {
         };
         let of_sessions = |most: u64, of: u64| Gateway {
             sessions_max: part(gateway.sessions_max, most, of),
-            children_max: part(gateway.children_max, most, of),
+            processes_max: part(gateway.processes_max, most, of),
             ..gateway.clone()
         };
         // Calls get up to half of the files. The limit of sessions is lowered first: a closed session is
         // opened again, but a call would be refused.
-        let calls = wanted(&Gateway { sessions_max: 0, children_max: 0, ..gateway.clone() });
+        let calls = wanted(&Gateway { sessions_max: 0, processes_max: 0, ..gateway.clone() });
         let for_calls = calls.min(most / 2);
         let lowered = Gateway {
             pool_connections: part(gateway.pool_connections, for_calls, calls),
@@ -64,7 +64,7 @@ fn most_of(upstream: &Upstream, gateway: &Gateway) -> u64 {
     match (&upstream.url, upstream.instances) {
         (Some(_), _) => sum(&[gateway.sessions_max, gateway.queue_requests_max, gateway.pool_connections]),
         (None, Instances::Shared) => SHARED_CHILDREN * CHILD_FILES,
-        (None, Instances::Session) => (SHARED_CHILDREN + u64::from(gateway.children_max)) * CHILD_FILES,
+        (None, Instances::Session) => (SHARED_CHILDREN + u64::from(gateway.processes_max)) * CHILD_FILES,
     }
 }
 
@@ -101,8 +101,8 @@ mod tests {
         let taken: u64 = upstreams.iter().map(|one| most_of(one, &plan.gateway)).sum();
         assert!(taken <= 19_488 / 4 + 20, "{taken}");
         assert_eq!(plan.clients, 19_488 - taken);
-        assert!(plan.gateway.sessions_max > 1_000 && plan.gateway.children_max > 10, "{plan:?}");
-        assert_eq!(plan.gateway.queue_requests_max, 1_000, "calls do not give way before sessions");
+        assert!(plan.gateway.sessions_max > 1_000 && plan.gateway.processes_max > 10, "{plan:?}");
+        assert_eq!(plan.gateway.queue_requests_max, 1_000, "calls are not evicted before sessions");
         let many = self::plan(20_000, &vec![url(); 5]);
         assert!(many.gateway.queue_requests_max > 400 && many.gateway.sessions_max > 400, "{many:?}");
         let tiny = self::plan(556, &[url()]);

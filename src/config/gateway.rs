@@ -15,19 +15,19 @@ section! {
     message_bytes_max: usize = 16_777_216, 1024..=268_435_456, "bytes";
     /// Idle connections kept open to one upstream.
     pool_connections: u32 = 100, 1..=10_000, "connections";
-    /// Running requests at one upstream. Further ones get an error.
+    /// Requests in flight at one upstream. Further ones get an error.
     queue_requests_max: u32 = 1000, 1..=1_000_000, "requests";
-    /// Open sessions at one upstream by URL. Further ones replace the longest idle ones. The node lowers this
+    /// Open sessions at one upstream by URL. Further ones evict the longest idle ones. The node lowers this
     /// value at its start if the limit on open files requires it.
     sessions_max: u32 = 10_000, 1..=1_000_000, "sessions";
-    /// Processes of one upstream with instances = "session". Further ones replace the longest idle ones.
-    children_max: u32 = 100, 1..=100_000, "children";
-    /// Part of an upstream's requests, sessions and processes that one client address may use. Behind a load
-    /// balancer set http.trusted_proxies, otherwise all clients count as one.
+    /// Processes of one upstream with instances = "session". Further ones evict the longest idle ones.
+    processes_max: u32 = 100, 1..=100_000, "processes";
+    /// Percentage of an upstream's requests, sessions and processes that one client address may use. Behind a
+    /// load balancer set http.trusted_proxies, otherwise all clients count as one.
     client_percent_max: u32 = 50, 1..=100, "percent";
-    /// Time for a client to answer a question of an upstream that waits for it in the middle of a call. Then
-    /// the call is cancelled.
-    parked_ms: u64 = 300_000, 100..=86_400_000, "milliseconds";
+    /// Time for a client to respond to an input request of an upstream that waits for it in the middle of a
+    /// call. Then the call is cancelled.
+    input_timeout_ms: u64 = 300_000, 100..=86_400_000, "milliseconds";
     /// Longest time after the start of a node for which it is not ready, because upstreams are still
     /// starting.
     start_wait_ms: u64 = 8_000, 0..=600_000, "milliseconds";
@@ -63,15 +63,15 @@ section! {
     /// Headers sent to url with every request, for example Authorization: "Bearer ${GITHUB_TOKEN}". ${NAME}
     /// and ${file:/path} are replaced as in env, and read again after status 401.
     headers: BTreeMap<String, String> = {}, Kind::TextMap;
-    /// File with certificates (PEM) of authorities that are trusted for url, besides the public ones and
+    /// File with certificates (PEM) of private CAs that are trusted for url, besides the public ones and
     /// those of the system (or of SSL_CERT_FILE and SSL_CERT_DIR).
     ca_file: Option<String> = none, Kind::Text { empty: false };
     /// Protocol of url: Streamable HTTP ("http"), or the older HTTP with SSE ("sse"). With "auto" the node
     /// uses the older one if the newer one gets status 404 or 405.
     transport: Transport = "auto", Kind::OneOf(&["auto", "http", "sse"]);
-    /// Time limit for a request without any sign of life: answer, progress, log line or question.
+    /// Time limit for a request without any sign of life: response, progress, log line or input request.
     timeout_ms: u64 = 75_000, 100..=86_400_000, "milliseconds";
-    /// Time for a program to start and to answer for the first time. It may have to download a package.
+    /// Time for a program to start and to respond for the first time. It may have to download a package.
     start_timeout_s: u64 = 300, 1..=86_400, "seconds";
     /// A program that was not used for this time is stopped. The next request starts it again.
     idle_s: u64 = 600, 1..=604_800, "seconds";

@@ -25,7 +25,7 @@ pub use checked::{Config, NODE_ID_MAX};
 pub use clients::{Connections, Drain, Http, Limits, ServiceConfig, Session, Tcp, tool_rate};
 pub use cluster::{Cluster, KnownNode, Peer, Raft};
 pub use document::document;
-pub use error::{ConfigError, Origin, Problem};
+pub use error::{ConfigError, Problem, ValueSource};
 pub use files::FilesPlan;
 pub use fixed::FIXED;
 pub use gateway::{Gateway, Instances, Transport, Upstream};

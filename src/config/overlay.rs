@@ -8,7 +8,7 @@ use std::path::{Path, PathBuf};
 
 use toml::{Table, Value};
 
-use super::error::{ConfigError, Origin, Problem};
+use super::error::{ConfigError, Problem, ValueSource};
 use super::key::{Fallback, Key};
 use super::sections;
 
@@ -64,70 +64,75 @@ pub struct Sources {
 /// Every key with its value and where the value is from.
 #[derive(Clone, Debug, Default)]
 pub struct Settings {
-    values: BTreeMap<&'static str, (Value, Origin)>,
-    lists: BTreeMap<&'static str, (Vec<Table>, Origin)>,
+    values: BTreeMap<&'static str, (Value, ValueSource)>,
+    lists: BTreeMap<&'static str, (Vec<Table>, ValueSource)>,
 }
 
 impl Settings {
-    /// Reads all sources, collecting every fault.
+    /// Reads all sources, collecting every error.
     ///
     /// # Errors
     /// All unreadable files, unknown keys and bad values.
     pub fn read(sources: &Sources) -> Result<Self, ConfigError> {
         let mut settings = Settings::default();
-        let mut faults = Vec::new();
+        let mut errors = Vec::new();
         for key in sections::all().filter(|key| !sections::is_listed(key)) {
             if let Some(value) = key.default_value() {
-                settings.values.insert(key.path, (value, Origin::Default));
+                settings.values.insert(key.path, (value, ValueSource::Default));
             }
         }
         for list in sections::LISTS {
-            settings.lists.insert(list, (Vec::new(), Origin::Default));
+            settings.lists.insert(list, (Vec::new(), ValueSource::Default));
         }
         for (name, path) in OTEL_VARIABLES {
             let text = sources.environment.iter().find(|(given, _)| given == name).map(|(_, text)| &**text);
             if let Some(text) = text.and_then(|text| otel_value(name, text)) {
-                settings.take_text(&Origin::Environment((*name).to_owned()), path, text, &mut Vec::new());
+                settings.take_text(
+                    &ValueSource::Environment((*name).to_owned()),
+                    path,
+                    text,
+                    &mut Vec::new(),
+                );
             }
         }
         for path in &sources.files {
             match read_file(path) {
-                Ok(table) => settings.take_table(&Origin::File(path.clone()), "", table, &mut faults),
-                Err(fault) => faults.push(fault),
+                Ok(table) => settings.take_table(&ValueSource::File(path.clone()), "", table, &mut errors),
+                Err(error) => errors.push(error),
             }
         }
         for (name, text) in &sources.environment {
             if name == "OTEL_SDK_DISABLED" && text.eq_ignore_ascii_case("true") {
-                let origin = Origin::Environment(name.clone());
-                settings.take_text(&origin, "telemetry.otlp_endpoint", "", &mut faults);
+                let origin = ValueSource::Environment(name.clone());
+                settings.take_text(&origin, "telemetry.otlp_endpoint", "", &mut errors);
             }
-            settings.take_variable(name, text, &mut faults);
+            settings.take_variable(name, text, &mut errors);
         }
         for (flag, path, text) in &sources.flags {
-            settings.take_text(&Origin::Flag(flag.clone()), path, text, &mut faults);
+            settings.take_text(&ValueSource::Flag(flag.clone()), path, text, &mut errors);
         }
-        if faults.is_empty() { Ok(settings) } else { Err(ConfigError { faults }) }
+        if errors.is_empty() { Ok(settings) } else { Err(ConfigError { errors }) }
     }
 
     /// The value of a key that is not in a list, and where it is from.
     #[must_use]
-    pub fn value(&self, path: &str) -> Option<(&Value, &Origin)> {
+    pub fn value(&self, path: &str) -> Option<(&Value, &ValueSource)> {
         self.values.get(path).map(|(value, origin)| (value, origin))
     }
 
     /// The elements of a list and where they are from.
     #[must_use]
-    pub fn list(&self, path: &str) -> (&[Table], &Origin) {
-        self.lists.get(path).map_or((&[], &Origin::Default), |(elements, origin)| (elements, origin))
+    pub fn list(&self, path: &str) -> (&[Table], &ValueSource) {
+        self.lists.get(path).map_or((&[], &ValueSource::Default), |(elements, origin)| (elements, origin))
     }
 
     /// Source of a key's value.
     #[must_use]
-    pub fn origin(&self, path: &str) -> Origin {
+    pub fn origin(&self, path: &str) -> ValueSource {
         let is_within = |list: &str| path.strip_prefix(list).is_some_and(|rest| !rest.starts_with('_'));
         let list = sections::LISTS.iter().find(|list| is_within(list));
         list.map_or_else(
-            || self.value(path).map_or(Origin::Default, |(_, origin)| origin.clone()),
+            || self.value(path).map_or(ValueSource::Default, |(_, origin)| origin.clone()),
             |list| self.list(list).1.clone(),
         )
     }
@@ -145,60 +150,72 @@ impl Settings {
         root
     }
 
-    fn take_table(&mut self, origin: &Origin, section: &str, table: Table, faults: &mut Vec<Problem>) {
+    fn take_table(&mut self, origin: &ValueSource, section: &str, table: Table, errors: &mut Vec<Problem>) {
         for (name, value) in table {
             let path = if section.is_empty() { name } else { format!("{section}.{name}") };
             if let Some(list) = sections::LISTS.iter().find(|list| **list == path) {
-                self.take_list(origin, list, value, faults);
+                self.take_list(origin, list, value, errors);
             } else if let Some(key) = sections::find(&path) {
-                self.take_value(origin, key, value, faults);
+                self.take_value(origin, key, value, errors);
             } else if sections::is_section(&path) {
                 match value {
-                    Value::Table(inner) => self.take_table(origin, &path, inner, faults),
-                    other => faults.push(bad_value(origin, &path, &other, "a section".to_string())),
+                    Value::Table(inner) => self.take_table(origin, &path, inner, errors),
+                    other => errors.push(bad_value(origin, &path, &other, "a section".to_string())),
                 }
             } else {
-                faults.push(unknown(origin, path));
+                errors.push(unknown(origin, path));
             }
         }
     }
 
-    fn take_value(&mut self, origin: &Origin, key: &'static Key, value: Value, faults: &mut Vec<Problem>) {
+    fn take_value(
+        &mut self,
+        origin: &ValueSource,
+        key: &'static Key,
+        value: Value,
+        errors: &mut Vec<Problem>,
+    ) {
         match key.check(&value) {
             Ok(()) => {
                 self.values.insert(key.path, (value, origin.clone()));
             }
-            Err(wanted) => faults.push(bad_value(origin, key.path, &value, wanted)),
+            Err(wanted) => errors.push(bad_value(origin, key.path, &value, wanted)),
         }
     }
 
     /// A later list replaces an earlier one completely: a mixture of two lists would be useless.
-    fn take_list(&mut self, origin: &Origin, list: &'static str, value: Value, faults: &mut Vec<Problem>) {
+    fn take_list(
+        &mut self,
+        origin: &ValueSource,
+        list: &'static str,
+        value: Value,
+        errors: &mut Vec<Problem>,
+    ) {
         let Value::Array(items) = value else {
             let wanted = format!("written as [[{list}]]");
-            faults.push(bad_value(origin, list, &value, wanted));
+            errors.push(bad_value(origin, list, &value, wanted));
             return;
         };
         let mut elements = Vec::new();
         for (index, item) in items.into_iter().enumerate() {
             let label = format!("{list}[{index}]");
             match item {
-                Value::Table(table) => elements.push(element(origin, list, &label, table, faults)),
-                other => faults.push(bad_value(origin, &label, &other, "a table".to_string())),
+                Value::Table(table) => elements.push(element(origin, list, &label, table, errors)),
+                other => errors.push(bad_value(origin, &label, &other, "a table".to_string())),
             }
         }
         self.lists.insert(list, (elements, origin.clone()));
     }
 
-    fn take_variable(&mut self, name: &str, text: &str, faults: &mut Vec<Problem>) {
+    fn take_variable(&mut self, name: &str, text: &str, errors: &mut Vec<Problem>) {
         if !name.starts_with("ERLMCP_") || OTHER_VARIABLES.contains(&name) || is_injected(name) {
             return;
         }
-        let origin = Origin::Environment(name.to_string());
+        let origin = ValueSource::Environment(name.to_string());
         if name == "ERLMCP_CLUSTER_NODES" {
             match nodes_from_text(text) {
-                Some(nodes) => self.take_list(&origin, "cluster.nodes", nodes, faults),
-                None => faults.push(bad_value(
+                Some(nodes) => self.take_list(&origin, "cluster.nodes", nodes, errors),
+                None => errors.push(bad_value(
                     &origin,
                     "cluster.nodes",
                     &Value::String(text.to_string()),
@@ -211,10 +228,10 @@ impl Settings {
         let long =
             || sections::known().filter(|key| !sections::is_listed(key)).find(|key| key.variable() == name);
         match short.or_else(|| long().map(|key| key.path)) {
-            Some(path) => self.take_text(&origin, path, text, faults),
+            Some(path) => self.take_text(&origin, path, text, errors),
             None => {
                 let path = name.trim_start_matches("ERLMCP_").to_lowercase().replacen('_', ".", 1);
-                faults.push(Problem::Unknown {
+                errors.push(Problem::Unknown {
                     origin,
                     key: name.to_string(),
                     nearest: sections::nearest(&path),
@@ -223,10 +240,10 @@ impl Settings {
         }
     }
 
-    fn take_text(&mut self, origin: &Origin, path: &str, text: &str, faults: &mut Vec<Problem>) {
+    fn take_text(&mut self, origin: &ValueSource, path: &str, text: &str, errors: &mut Vec<Problem>) {
         match sections::find(path).filter(|key| !sections::is_listed(key)) {
-            Some(key) => self.take_value(origin, key, key.parse(text), faults),
-            None => faults.push(unknown(origin, path.to_string())),
+            Some(key) => self.take_value(origin, key, key.parse(text), errors),
+            None => errors.push(unknown(origin, path.to_string())),
         }
     }
 }
@@ -243,11 +260,11 @@ fn read_file(path: &Path) -> Result<Table, Problem> {
 
 /// One element of a list, checked key by key and completed with defaults.
 fn element(
-    origin: &Origin,
+    origin: &ValueSource,
     list: &'static str,
     label: &str,
     mut given: Table,
-    faults: &mut Vec<Problem>,
+    errors: &mut Vec<Problem>,
 ) -> Table {
     let mut table = Table::new();
     for key in sections::known().filter(|key| key.section() == list) {
@@ -257,10 +274,10 @@ fn element(
                 Ok(()) => {
                     table.insert(key.name().to_string(), value);
                 }
-                Err(wanted) => faults.push(bad_value(origin, &label, &value, wanted)),
+                Err(wanted) => errors.push(bad_value(origin, &label, &value, wanted)),
             },
             None if key.fallback == Fallback::Required => {
-                faults.push(Problem::Missing {
+                errors.push(Problem::Missing {
                     origin: origin.clone(),
                     key: label,
                     wanted: key.kind.to_string(),
@@ -275,7 +292,7 @@ fn element(
     }
     for name in given.keys() {
         let nearest = sections::nearest(&format!("{list}.{name}"));
-        faults.push(Problem::Unknown { origin: origin.clone(), key: format!("{label}.{name}"), nearest });
+        errors.push(Problem::Unknown { origin: origin.clone(), key: format!("{label}.{name}"), nearest });
     }
     table
 }
@@ -329,12 +346,12 @@ fn put(root: &mut Table, path: &str, value: Value) {
     }
 }
 
-fn unknown(origin: &Origin, key: String) -> Problem {
+fn unknown(origin: &ValueSource, key: String) -> Problem {
     let nearest = sections::nearest(&key);
     Problem::Unknown { origin: origin.clone(), key, nearest }
 }
 
-fn bad_value(origin: &Origin, key: &str, value: &Value, wanted: String) -> Problem {
+fn bad_value(origin: &ValueSource, key: &str, value: &Value, wanted: String) -> Problem {
     let mut shown = match value {
         Value::Table(_) => "a table".to_string(),
         other => other.to_string(),

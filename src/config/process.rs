@@ -17,11 +17,11 @@ section! {
     /// Address of an OpenTelemetry collector that gets traces by OTLP over HTTP. "" means none. While no
     /// collector listens there, the node makes no traces.
     otlp_endpoint: String = "http://localhost:4318", Kind::Text { empty: true };
-    /// File with the certificate of your own certificate authority, if the collector uses https with one.
+    /// File with a private CA certificate (PEM), if the collector uses https with one.
     otlp_ca_file: String = "", Kind::Text { empty: true };
     /// Fraction of the requests that are traced. Clients that send trace context decide for themselves.
     trace_sample_ratio: f64 = 0.1, Kind::Ratio;
-    /// Limit on the requests that are traced each second, even if clients request more traces.
+    /// Limit on the requests that are traced per second, even if clients request more traces.
     spans_per_second_max: u32 = 1000, 1..=1_000_000, "requests";
 }
 
@@ -38,7 +38,7 @@ section! {
     /// Access of operators.
     Admin: Default = "admin";
 
-    /// Address for health checks and operators. It answers even when clients use all connections. "auto" is
+    /// Address for health checks and operators. It responds even when clients use all connections. "auto" is
     /// 127.0.0.1 with the port from port_base, "off" opens no port. Commands on the same machine use
     /// admin.sock in the data directory instead. Addresses that other machines can reach need
     /// connections.insecure.

@@ -11,7 +11,7 @@ section! {
     /// Message rate of the whole cluster.
     Budget: Default = "budget";
 
-    /// Messages that all clients together may send each second. 1000000000 means no limit. After a pause, a
+    /// Messages that all clients together may send per second. 1000000000 means no limit. After a pause, a
     /// tenth of the number may come at once. The cluster takes this value when it is formed. To change it
     /// later, run `erlmcp-node budget set cluster`.
     messages_per_second: u32 = 1_000_000_000, 1..=RATE_MAX as i64, "messages";
@@ -21,9 +21,9 @@ section! {
     /// Division of the connection limit.
     Quota: Default = "quota";
 
-    /// Time for which a node without contact to the cluster keeps the connections above its guaranteed
-    /// part. Used only when the cluster is formed; later change it with `erlmcp-node quota set`. The word
-    /// "never" of earlier versions now means 30000 with `quota.guaranteed_percent` = 6400.
+    /// Time for which a node without contact to the cluster keeps the connections above its guaranteed share.
+    /// Used only when the cluster is formed; later change it with `erlmcp-node quota set`. The word "never"
+    /// of earlier versions now means 30000 with `quota.guaranteed_percent` = 6400.
     lease_ms: Lease = 30_000,
         Kind::IntOr { min: LEASE_MS_MIN as i64, max: LEASE_MS_MAX as i64, word: "never" };
     /// Connections that a node keeps serving without contact to the cluster, in percent of its even share

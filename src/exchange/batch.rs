@@ -21,7 +21,7 @@ impl Exchange {
     /// The messages of a batch; `None` if `frame` is not a batch, or its session has none.
     ///
     /// # Errors
-    /// The fault of the first message that cannot be read or does not belong there; then none is served.
+    /// The error of the first message that cannot be read or does not belong there; then none is served.
     pub(super) fn read_batch(
         &self,
         frame: &Bytes,
@@ -43,7 +43,7 @@ impl Exchange {
         members.into_iter().map(|member| read_one(member, version)).collect::<Result<_, _>>().map(Some)
     }
 
-    /// Serves `messages` side by side and answers when all have ended, in their order.
+    /// Serves `messages` side by side and responds when all have ended, in their order.
     pub(super) async fn serve_batch(self: &Arc<Self>, messages: Vec<Message>, from: &MessageOrigin) -> Reply {
         for message in &messages {
             if let Message::Request(request) = message {
@@ -52,7 +52,7 @@ impl Exchange {
         }
         // All begin before the first is awaited.
         let replies: Vec<Reply> = messages.into_iter().map(|message| self.begin_one(message, from)).collect();
-        let answers = join_all(replies.into_iter().map(|reply| async {
+        let responses = join_all(replies.into_iter().map(|reply| async {
             match reply {
                 Reply::Events(events) => Some(events.result().await.body),
                 Reply::Response(outcome) | Reply::Opened(outcome, _) => Some(outcome.body),
@@ -60,14 +60,14 @@ impl Exchange {
                 Reply::Nothing | Reply::Batch(_) | Reply::Cancelled(_) => None,
             }
         }));
-        let answers: Vec<Bytes> = answers.await.into_iter().flatten().collect();
-        if answers.is_empty() { Reply::Nothing } else { Reply::Batch(answers) }
+        let responses: Vec<Bytes> = responses.await.into_iter().flatten().collect();
+        if responses.is_empty() { Reply::Nothing } else { Reply::Batch(responses) }
     }
 
     fn begin_one(self: &Arc<Self>, message: Message, from: &MessageOrigin) -> Reply {
         self.accept(message, Revision::Legacy, from).unwrap_or_else(|refused| {
             self.recorder.refused(refused.reason());
-            // A message that expects no answer gets none.
+            // A message that expects no response gets none.
             if refused.id.is_some() { Reply::Response(refused.outcome()) } else { Reply::Nothing }
         })
     }

@@ -81,8 +81,8 @@ impl PendingCall {
         }
     }
 
-    /// Only the final answer: earlier messages are dropped, and questions stay unanswered. The future may be
-    /// dropped and begun again.
+    /// Only the final response: earlier messages are dropped, and server requests stay unanswered. The future
+    /// may be dropped and begun again.
     pub(super) async fn result(&mut self) -> EncodedResponse {
         if let Some(outcome) = self.outcome.take() {
             return outcome;

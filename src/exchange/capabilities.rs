@@ -4,12 +4,12 @@ use crate::mcp::{Catalog, Era, Method, Request};
 
 /// Whether clients of `era` may send `method`, according to the protocol and to `catalog`.
 pub(super) fn offered(catalog: &Catalog, era: Era, method: &Method) -> bool {
-    method.is_in(era) && method.capability().is_none_or(|name| catalog.offers.0.get(name).is_some())
+    method.is_in(era) && method.capability().is_none_or(|name| catalog.capabilities.0.get(name).is_some())
 }
 
 /// Whether the capability `name` has the flag `flag`: `tools.listChanged`, `resources.subscribe`, ...
 pub(super) fn has_flag(catalog: &Catalog, name: &str, flag: &str) -> bool {
-    let capability = catalog.offers.0.object(name);
+    let capability = catalog.capabilities.0.object(name);
     capability.is_some_and(|members| members.get(flag).is_some_and(|value| value.get() == "true"))
 }
 
@@ -33,9 +33,9 @@ mod tests {
 
     #[test]
     fn a_method_without_its_capability_does_not_exist() {
-        let offers =
+        let capabilities =
             crate::mcp::RawObject::parse(r#"{"tools":{"listChanged":true},"resources":{}}"#).unwrap();
-        let catalog = Catalog { offers: ServerCapabilities(offers), ..Catalog::default() };
+        let catalog = Catalog { capabilities: ServerCapabilities(capabilities), ..Catalog::default() };
         for (method, there) in [
             ("tools/call", true),
             ("resources/templates/list", true),

@@ -18,7 +18,7 @@ use crate::util::clock;
 const SWEEP_INTERVAL: Duration = Duration::from_secs(10);
 /// Shortest interval between attempts to free memory by ending sessions: perhaps none is idle, and each
 /// search costs time.
-const MAKE_ROOM_INTERVAL: Duration = Duration::from_millis(20);
+const EVICTION_INTERVAL: Duration = Duration::from_millis(20);
 
 /// Versions of the lists for which clients are notified; templates count as resources.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -54,7 +54,7 @@ pub(super) fn follow(exchange: &Arc<Exchange>) {
     tokio::spawn(stop.clone().run_until_cancelled_owned(lists(exchange.clone())));
     tokio::spawn(stop.clone().run_until_cancelled_owned(updates(exchange.clone())));
     tokio::spawn(stop.clone().run_until_cancelled_owned(sweeps(exchange.clone())));
-    tokio::spawn(stop.clone().run_until_cancelled_owned(make_room(exchange.clone())));
+    tokio::spawn(stop.clone().run_until_cancelled_owned(evict_while_low(exchange.clone())));
 }
 
 async fn lists(exchange: Arc<Exchange>) {
@@ -115,14 +115,14 @@ pub(super) fn notify_subscribers(exchange: &Exchange, uri: &str) {
 }
 
 /// Frees memory while sessions keep too many bytes together. What was delivered goes first, then sessions.
-async fn make_room(exchange: Arc<Exchange>) {
+async fn evict_while_low(exchange: Arc<Exchange>) {
     loop {
         exchange.sessions.short_of_bytes().await;
         exchange.sessions.drop_delivered();
-        while !exchange.sessions.is_low() && exchange.give_way(Shortage::Bytes) {
+        while !exchange.sessions.is_low() && exchange.evict_session(Shortage::Bytes) {
             tokio::task::yield_now().await;
         }
-        tokio::time::sleep(MAKE_ROOM_INTERVAL).await;
+        tokio::time::sleep(EVICTION_INTERVAL).await;
     }
 }
 

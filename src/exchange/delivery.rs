@@ -2,7 +2,7 @@
 //! messages that a session gets by itself.
 //!
 //! A modern call ends when its [`Events`] are dropped. A legacy call outlives its connection: before its
-//! answer has become a stream it finishes without a reader; afterwards the session keeps its output for the
+//! response has become a stream it finishes without a reader; afterwards the session keeps its output for the
 //! client.
 
 use std::any::Any;
@@ -74,8 +74,8 @@ enum EventSource {
     Over,
 }
 
-/// A legacy call, which finishes even if the connection that waits for it closes. Its answer is kept, as some
-/// HTTP libraries send the request again by themselves.
+/// A legacy call, which finishes even if the connection that waits for it closes. Its response is kept, as
+/// some HTTP libraries send the request again by themselves.
 struct Unbroken {
     call: Option<PendingCall>,
     session: Arc<Session>,
@@ -86,10 +86,10 @@ impl Drop for Unbroken {
     fn drop(&mut self) {
         let Some(mut call) = self.call.take() else { return };
         let session = self.session.clone();
-        let stream = session.keep_answer(self.request.id.clone(), self.request.fingerprint());
+        let stream = session.keep_response(self.request.id.clone(), self.request.fingerprint());
         self.session.spawn(async move {
-            let answer = LoggedEvent::Message(call.result().await.body);
-            session.write(stream, answer, true).await;
+            let response = LoggedEvent::Message(call.result().await.body);
+            session.write(stream, response, true).await;
         });
     }
 }
@@ -119,8 +119,8 @@ impl Exchange {
         Events { source, soon: Duration::from_millis(soon_ms), id: None }
     }
 
-    /// The answer to a request that came before, on a connection that broke.
-    pub(super) fn answer_again(reader: Reader) -> Events {
+    /// The response to a request that came before, on a connection that broke.
+    pub(super) fn replay_response(reader: Reader) -> Events {
         let source = EventSource::Session(LogReader::new(reader, None));
         Events { source, soon: Duration::ZERO, id: None }
     }
@@ -275,7 +275,7 @@ impl Events {
         };
     }
 
-    /// Only the result, for a client without room for other messages. Questions stay unanswered.
+    /// Only the result, for a client without room for other messages. Server requests stay unanswered.
     pub async fn result(mut self) -> EncodedResponse {
         let Some(call) = self.call() else { unreachable!("only a call has a result") };
         let outcome = call.result().await;

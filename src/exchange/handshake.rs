@@ -1,4 +1,4 @@
-//! Description that the node gives of itself: the answers to `initialize` and `server/discover`.
+//! Description that the node gives of itself: the responses to `initialize` and `server/discover`.
 
 use std::sync::Arc;
 
@@ -15,7 +15,7 @@ const CLIENT_INFO_BYTES_MAX: usize = 4_096;
 /// Longest `capabilities` of `initialize`, which are kept as long as the session.
 const CAPABILITIES_BYTES_MAX: usize = 16_384;
 /// Most sessions that are ended to open one.
-const GIVING_WAY_MAX: usize = 4;
+const EVICTIONS_MAX: usize = 4;
 
 impl Exchange {
     /// Opens a session. A client with an unknown version gets the newest legacy version.
@@ -26,7 +26,7 @@ impl Exchange {
             return Err(Rejected::of(&request.id, RpcError::invalid_request(text)));
         }
         let params =
-            self.read_session_params(request, from).map_err(|fault| Rejected::of(&request.id, fault))?;
+            self.read_session_params(request, from).map_err(|error| Rejected::of(&request.id, error))?;
         let version = params.version;
         let session = self
             .open_session(&params)
@@ -35,13 +35,13 @@ impl Exchange {
         let catalog = self.router.routes().catalog(Era::Legacy);
         let mut result = RawObject::new();
         result.set("protocolVersion", raw(version.as_str()));
-        result.set("capabilities", catalog.offers.0.to_raw());
+        result.set("capabilities", catalog.capabilities.0.to_raw());
         result.set("serverInfo", self.server_info.clone());
         if let Some(instructions) = &catalog.instructions {
             result.set("instructions", raw(&**instructions));
         }
         let outcome = EncodedResponse::result(&request.id, &result.to_raw());
-        self.count_answer(&request.method, started_us, None);
+        self.count_response(&request.method, started_us, None);
         Ok(Reply::Opened(outcome, session))
     }
 
@@ -49,13 +49,13 @@ impl Exchange {
     fn open_session(&self, params: &SessionParams) -> Result<Arc<Session>, Refusal> {
         let now_ms = clock::monotonic_ms();
         let mut opened = self.sessions.open(params.clone(), now_ms);
-        for _ in 0..GIVING_WAY_MAX {
+        for _ in 0..EVICTIONS_MAX {
             let shortage = match opened {
                 Err(Refusal::SessionsFull) => Shortage::Sessions,
                 Err(Refusal::SessionBytesFull) => Shortage::Bytes,
                 _ => break,
             };
-            if !self.give_way(shortage) {
+            if !self.evict_session(shortage) {
                 break;
             }
             opened = self.sessions.open(params.clone(), now_ms);

@@ -52,7 +52,7 @@ pub(super) fn check(
     Ok(())
 }
 
-/// All `Mcp-Param-*` headers as received, to be passed on.
+/// All `Mcp-Param-*` headers as received, to be forwarded.
 pub(super) fn params(headers: &[(SmolStr, SmolStr)]) -> Vec<(String, String)> {
     let own = headers.iter().filter_map(|(name, value)| Some((name.strip_prefix(PARAM_PREFIX)?, value)));
     own.map(|(name, value)| (name.to_owned(), value.to_string())).collect()
@@ -129,8 +129,8 @@ fn base64(text: &str) -> Option<Vec<u8>> {
     (BASE64.encode(&bytes) == text).then_some(bytes)
 }
 
-pub(super) fn mismatch(why: impl std::fmt::Display) -> RpcError {
-    RpcError::new(code::HEADER_MISMATCH, format!("header mismatch: {why}")).with_status(400)
+pub(super) fn mismatch(reason: impl std::fmt::Display) -> RpcError {
+    RpcError::new(code::HEADER_MISMATCH, format!("header mismatch: {reason}")).with_status(400)
 }
 
 #[cfg(test)]
@@ -150,9 +150,9 @@ mod tests {
             assert_eq!(tool, "t");
             vec![HeaderParam { path: vec!["a".into()], header: "Region".into() }]
         };
-        check(&headers, &request(body), params).map_err(|fault| {
-            assert_eq!(fault.status, 400);
-            fault.code
+        check(&headers, &request(body), params).map_err(|error| {
+            assert_eq!(error.status, 400);
+            error.code
         })
     }
 

@@ -50,21 +50,21 @@ impl Exchange {
         {
             return Ok(self.list(Era::Legacy, kind, &request));
         }
-        if let Some(reader) = session.answer_again(&request.id, || request.fingerprint()) {
-            return Ok(Reply::Events(Exchange::answer_again(reader)));
+        if let Some(reader) = session.replay_response(&request.id, || request.fingerprint()) {
+            return Ok(Reply::Events(Exchange::replay_response(reader)));
         }
         let running = session.begin(&request.id).map_err(|not| {
-            let fault = match not {
+            let error = match not {
                 NotBegun::Ended => no_session(),
                 NotBegun::SameId => {
                     RpcError::invalid_request(format!("a request with id {} is already running", request.id))
                 }
                 NotBegun::Refused(refusal) => RpcError::from(refusal),
             };
-            Rejected::of(&request.id, fault)
+            Rejected::of(&request.id, error)
         })?;
         let cancelled = running.cancelled().clone();
-        let (responder, frames) = Responder::new(Some(session.asks().clone()), cancelled.clone());
+        let (responder, frames) = Responder::new(Some(session.server_requests().clone()), cancelled.clone());
         let log_level = session.log_level().or(Some(LogLevel::Debug));
         let (logged, request) = (log_span(&request), Arc::new(request));
         let work = self.clone().work_legacy(request.clone(), session.clone(), running, responder, slot);
@@ -97,9 +97,9 @@ impl Exchange {
             Ok(result) => EncodedResponse::result(&request.id, &result),
             // A legacy client takes a status other than 200 for a failure of the transport, 404 even for the
             // end of its session.
-            Err(fault) => EncodedResponse { status: 200, ..EncodedResponse::fault(&request.id, &fault) },
+            Err(error) => EncodedResponse { status: 200, ..EncodedResponse::error(&request.id, &error) },
         };
-        self.count_answer(&request.method, started_us, outcome.error_code);
+        self.count_response(&request.method, started_us, outcome.error_code);
         drop(running);
         outcome
     }
@@ -134,7 +134,7 @@ impl Exchange {
                 Ok(empty())
             }
             (Method::ResourcesSubscribe, Some(uri)) => {
-                if !self.sessions.has_room() && !self.give_way(Shortage::Bytes) {
+                if !self.sessions.has_room() && !self.evict_session(Shortage::Bytes) {
                     self.recorder.refused(Refusal::SessionBytesFull.name());
                     return Err(RpcError::from(Refusal::SessionBytesFull));
                 }
@@ -158,7 +158,7 @@ impl Exchange {
         }
     }
 
-    /// Lets the router serve, but answers at the deadline whatever it does.
+    /// Lets the router serve, but responds at the deadline whatever it does.
     pub(super) async fn serve_in_time(
         &self,
         request: &Request,
@@ -168,12 +168,12 @@ impl Exchange {
         tokio::select! {
             biased;
             served = self.router.routes().serve(request, caller, responder) => {
-                served.inspect_err(|fault| self.count_refusal(fault))
+                served.inspect_err(|error| self.count_refusal(error))
             }
             (timeout_ms, key) = self.deadline(responder) => {
                 request.meta.span.iter().for_each(|span| span.fail("timeout".to_owned()));
                 let data = serde_json::json!({ "timeoutMs": timeout_ms });
-                let text = format!("{} was not answered within {timeout_ms} ms ({key})", request.method);
+                let text = format!("{} got no response within {timeout_ms} ms ({key})", request.method);
                 Err(RpcError::internal(text).with_data(&data))
             }
             () = self.drained() => {
@@ -196,8 +196,8 @@ impl Exchange {
     }
 
     /// A refusal of the node counts by its reason; an upstream's own error never has its status.
-    fn count_refusal(&self, fault: &RpcError) {
-        let refusal = Refusal::by_code(fault.code).filter(|refusal| refusal.status() == fault.status);
+    fn count_refusal(&self, error: &RpcError) {
+        let refusal = Refusal::by_code(error.code).filter(|refusal| refusal.status() == error.status);
         if let Some(refusal) = refusal {
             self.recorder.refused(refusal.name());
         }
@@ -214,13 +214,13 @@ impl Exchange {
     /// Returns when a draining node can wait no longer.
     async fn drained(&self) {
         self.stop.cancelled().await;
-        // Less than the transport waits, so that the answer gets out.
+        // Less than the transport waits, so that the response gets out.
         Deadline::after(Duration::from_millis(self.config.drain.timeout_ms / 5 * 4)).await;
     }
 
-    /// Resolves when a request has taken too long: without an answer, and without progress since it was last
-    /// looked at. The time that the client takes to answer questions does not count, within its own bound.
-    /// Returns the time in milliseconds, and its key.
+    /// Resolves when a request has taken too long: without a response, and without progress since it was last
+    /// looked at. The time that the client takes to respond to server requests does not count, within its own
+    /// bound. Returns the time in milliseconds, and its key.
     async fn deadline(&self, responder: &Responder) -> (u64, &'static str) {
         let request = Duration::from_millis(self.config.http.request_timeout_ms);
         let quiet = async {
@@ -240,13 +240,13 @@ impl Exchange {
             () = Deadline::after(longest) => false,
         };
         let asked = async {
-            while responder.is_asking() {
-                responder.answered().await;
+            while responder.awaits_input() {
+                responder.input_received().await;
                 Deadline::after(request).await;
             }
         };
-        let answers = Duration::from_secs(self.config.session.elicitation_timeout_s);
-        let _ = Box::pin(tokio::time::timeout(answers, asked)).await;
+        let responses = Duration::from_secs(self.config.session.elicitation_timeout_s);
+        let _ = Box::pin(tokio::time::timeout(responses, asked)).await;
         match is_quiet {
             true => (self.config.http.request_timeout_ms, "http.request_timeout_ms"),
             false => (self.config.http.request_max_ms, "http.request_max_ms"),

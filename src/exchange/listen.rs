@@ -1,5 +1,5 @@
-//! `subscriptions/listen`: a modern request whose answer is a stream of changes, until the client or the node
-//! ends it.
+//! `subscriptions/listen`: a modern request whose response is a stream of changes, until the client or the
+//! node ends it.
 //!
 //! The first message acknowledges the accepted part of the request. Several changes may arrive as one
 //! notification. If a provider accepts a subscription only after the acknowledgement, the client is notified
@@ -264,7 +264,7 @@ impl NamedChanges {
             self.subscription = self.subscribing.take().map(|(subscription, _)| subscription);
             return NamedChange::Subscribed;
         }
-        // A provider that answers late may have changed its resource meanwhile.
+        // A provider that responds late may have changed its resource meanwhile.
         let late = OptionFuture::from(self.subscription.as_mut().map(SubscriptionGuard::next));
         tokio::select! {
             event = self.events.recv() => match event {

@@ -1,4 +1,4 @@
-//! Answers that many clients share: lists and `server/discover`. Each version is encoded once.
+//! Responses that many clients share: lists and `server/discover`. Each version is encoded once.
 
 use std::sync::Arc;
 
@@ -14,7 +14,7 @@ use crate::util::clock;
 /// Time for which a client may cache `server/discover`; listeners are notified of changed lists at once.
 const DISCOVER_TTL_MS: u64 = 60_000;
 
-/// The answer to `server/discover` of the newest catalog.
+/// The response to `server/discover` of the newest catalog.
 #[derive(Default)]
 pub(super) struct Discovered(Mutex<Option<(Arc<Catalog>, RawJson)>>);
 
@@ -40,10 +40,10 @@ impl Exchange {
             }
         };
         let page = self.router.routes().page(era, kind, &request.params, stamp);
-        self.count_answer(&request.method, started_us, page.as_ref().err().map(|fault| fault.code));
+        self.count_response(&request.method, started_us, page.as_ref().err().map(|error| error.code));
         match page {
             Ok(page) => Reply::List(encode_result_parts(&request.id, page)),
-            Err(fault) => Reply::Response(EncodedResponse::fault(&request.id, &fault)),
+            Err(error) => Reply::Response(EncodedResponse::error(&request.id, &error)),
         }
     }
 
@@ -64,7 +64,7 @@ impl Exchange {
     fn discovered_now(&self, catalog: &Catalog) -> RawJson {
         let mut result = RawObject::new();
         result.set("supportedVersions", raw(Version::all(Era::Modern)));
-        result.set("capabilities", catalog.offers.0.to_raw());
+        result.set("capabilities", catalog.capabilities.0.to_raw());
         if let Some(instructions) = &catalog.instructions {
             result.set("instructions", raw(&**instructions));
         }

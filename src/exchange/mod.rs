@@ -1,9 +1,8 @@
-//! The path of one message: protocol era, session, provider, and answer.
+//! The path of one message: protocol era, session, provider, and response.
 //!
 //! A transport cuts bytes into messages, passes them to [`Exchange::receive`], and writes what comes back.
 //! This module knows nothing of HTTP except the status of an error.
 
-mod answer;
 mod batch;
 mod bounds;
 mod call;
@@ -12,13 +11,14 @@ mod changes;
 mod delivery;
 mod handshake;
 mod headers;
+mod input_requests;
 mod legacy;
 mod listen;
 mod lists;
 mod modern;
 mod origin;
-mod questions;
 mod relayed;
+mod response;
 mod revision;
 mod spans;
 mod subscription_guard;
@@ -31,10 +31,10 @@ use serde_json::json;
 use tokio::sync::Semaphore;
 use tokio_util::sync::CancellationToken;
 
-pub use answer::{EncodedResponse, Rejected};
 pub use delivery::{Events, StreamEvent};
 pub use listen::LISTENERS_MAX;
 pub use origin::MessageOrigin;
+pub use response::{EncodedResponse, Rejected};
 
 use call::{PendingCall, StreamItem};
 use revision::{Revision, VersionHeader, detect_revision, parse_revision};
@@ -53,7 +53,7 @@ use crate::util::clock;
 
 /// Parts of an exchange.
 pub struct ExchangeOptions {
-    /// Way to all providers.
+    /// Route to all providers.
     pub router: Arc<Router>,
     /// Counters of messages and calls.
     pub recorder: Arc<Recorder>,
@@ -73,7 +73,7 @@ pub struct ExchangeOptions {
     pub budget: SharedBudget,
     /// Spans of requests.
     pub traces: Traces,
-    /// Way to the calls that wait on other nodes; `None` without a cluster.
+    /// Route to the calls that wait on other nodes; `None` without a cluster.
     pub relay: Option<Relay>,
 }
 
@@ -95,24 +95,24 @@ pub struct Exchange {
     relay: Option<Relay>,
 }
 
-/// Pause before a client that sends too fast gets its refusal. It slows down clients that repeat at once.
-const TOO_FAST_PAUSE: Duration = Duration::from_millis(100);
+/// Backoff before a client that sends too fast gets its refusal. It slows down clients that repeat at once.
+const TOO_FAST_DELAY: Duration = Duration::from_millis(100);
 
 /// Reply to what a client sent.
 pub enum Reply {
-    /// No answer: it was a notification or a response.
+    /// No response: it was a notification or a response.
     Nothing,
-    /// An answer that is ready.
+    /// A response that is ready.
     Response(EncodedResponse),
     /// The parts of a response with a list, whose bytes all clients share.
     List([Bytes; 3]),
     /// This, and from now on there is a session.
     Opened(EncodedResponse, Arc<Session>),
-    /// The answers to several requests that came together, in their order.
+    /// The responses to several requests that came together, in their order.
     Batch(Vec<Bytes>),
     /// The messages of a call.
     Events(Events),
-    /// No answer, and the call with this id is to be dropped, see [`Events::id`].
+    /// No response, and the call with this id is to be dropped, see [`Events::id`].
     Cancelled(Id),
 }
 
@@ -162,11 +162,11 @@ impl Exchange {
     async fn receive_one(self: &Arc<Self>, frame: Bytes, from: &MessageOrigin) -> Result<Reply, Rejected> {
         let mut message = parse(frame)?;
         let version =
-            from.version().map_err(|fault| Rejected { id: message.request_id().cloned(), fault })?;
+            from.version().map_err(|error| Rejected { id: message.request_id().cloned(), error })?;
         let revision = detect_revision(&message, version)?;
         if let Message::Request(request) = &mut message {
             if revision.era() == Era::Modern {
-                self.check_form(request, from).map_err(|fault| Rejected::of(&request.id, fault))?;
+                self.check_form(request, from).map_err(|error| Rejected::of(&request.id, error))?;
             }
             self.lists_whole(revision.era(), &request.method).await;
         }
@@ -181,17 +181,17 @@ impl Exchange {
             request.param_headers = headers::params(sent);
         }
         if request.method == Method::Listen && !from.takes_stream {
-            let text = "the answer is a stream: Accept must list text/event-stream";
+            let text = "the response is a stream: Accept must list text/event-stream";
             return Err(RpcError::invalid_request(text).with_status(406));
         }
         Ok(())
     }
 
-    /// The answer to a message that is not served, which is counted.
+    /// The response to a message that is not served, which is counted.
     pub async fn refuse(&self, rejected: &Rejected) -> EncodedResponse {
         self.recorder.refused(rejected.reason());
-        if [Refusal::TooFast, Refusal::ClusterBudget].iter().any(|one| rejected.fault.code == one.code()) {
-            tokio::time::sleep(TOO_FAST_PAUSE).await;
+        if [Refusal::TooFast, Refusal::ClusterBudget].iter().any(|one| rejected.error.code == one.code()) {
+            tokio::time::sleep(TOO_FAST_DELAY).await;
         }
         rejected.outcome()
     }
@@ -209,13 +209,13 @@ impl Exchange {
         let is_in_session = revision.era() == Era::Legacy && from.session_id.is_some();
         let reply = self.serve(message, revision, from).map_err(|mut rejected| {
             // 404 means that the session does not exist.
-            if is_in_session && rejected.fault.status != 404 {
-                rejected.fault.status = 200;
+            if is_in_session && rejected.error.status != 404 {
+                rejected.error.status = 200;
             }
             rejected
         });
         let error_code = match &reply {
-            Err(rejected) => Some(rejected.fault.code),
+            Err(rejected) => Some(rejected.error.code),
             Ok(Reply::Response(outcome) | Reply::Opened(outcome, _)) => outcome.error_code,
             Ok(
                 Reply::Nothing | Reply::List(_) | Reply::Batch(_) | Reply::Events(_) | Reply::Cancelled(_),
@@ -256,7 +256,7 @@ impl Exchange {
                 Ok(Reply::Response(EncodedResponse::result(&request.id, &RawObject::new().to_raw())))
             }
             (Message::Request(request), Era::Legacy) => {
-                let session = self.session(from).map_err(|fault| Rejected::of(&request.id, fault))?;
+                let session = self.session(from).map_err(|error| Rejected::of(&request.id, error))?;
                 self.serve_legacy(request, session, from.slot.clone())
             }
             (Message::Notification(notification), era) => {
@@ -268,13 +268,13 @@ impl Exchange {
                 Ok(cancelled.map_or(Reply::Nothing, Reply::Cancelled))
             }
             (Message::Response(response), _) => {
-                self.session(from)?.asks().answer(response);
+                self.session(from)?.server_requests().deliver(response);
                 Ok(Reply::Nothing)
             }
         }
     }
 
-    /// Refuses a message because `limit` is used up. Notifications have no answer, so they are dropped.
+    /// Refuses a message because `limit` is used up. Notifications have no response, so they are dropped.
     fn slow_down(
         &self,
         message: &Message,
@@ -286,9 +286,9 @@ impl Exchange {
             self.recorder.refused(refusal.name());
             return Ok(Reply::Nothing);
         };
-        let mut fault = RpcError::from(refusal).with_data(&json!({ "retryAfterMs": retry_after_ms }));
-        fault.message = format!("{} ({limit})", fault.message);
-        Err(Rejected::of(&request.id, fault))
+        let mut error = RpcError::from(refusal).with_data(&json!({ "retryAfterMs": retry_after_ms }));
+        error.message = format!("{} ({limit})", error.message);
+        Err(Rejected::of(&request.id, error))
     }
 
     /// Names are limited in length. While an operator drains the node, it opens no sessions and serves
@@ -296,7 +296,7 @@ impl Exchange {
     /// here from any connection.
     fn let_in(&self, message: &Message, era: Era, arrival: Arrival) -> Result<(), Rejected> {
         let Message::Request(request) = message else { return Ok(()) };
-        bounds::check_names(request).map_err(|fault| Rejected::of(&request.id, fault))?;
+        bounds::check_names(request).map_err(|error| Rejected::of(&request.id, error))?;
         let is_new = match era {
             Era::Legacy => self.drain.is_draining() && request.method == Method::Initialize,
             Era::Modern => self.drain.came_while_draining(arrival) && !request.method.is_about_task(),
@@ -337,17 +337,17 @@ impl Exchange {
     }
 
     /// Ends the session that is first in line; false if there is none.
-    fn give_way(&self, shortage: Shortage) -> bool {
-        let idle = self.sessions.first_to_go(shortage, clock::monotonic_ms());
+    fn evict_session(&self, shortage: Shortage) -> bool {
+        let idle = self.sessions.next_to_evict(shortage, clock::monotonic_ms());
         idle.inspect(|session| {
-            self.recorder.session_displaced();
+            self.recorder.session_evicted();
             self.end(session);
         })
         .is_some()
     }
 
-    /// Whether a running call may wait for this message: the answer to a question, a cancellation, or a
-    /// question about a task.
+    /// Whether a running call may wait for this message: the response to a server request, a cancellation, or
+    /// a server request about a task.
     #[must_use]
     pub fn is_awaited(message: &Bytes) -> bool {
         match parse(message.clone()) {
@@ -364,10 +364,10 @@ impl Exchange {
         &self.stop
     }
 
-    /// Counts the answer to a request that began at `started_us`, with the code of its error if it is one.
-    fn count_answer(&self, method: &Method, started_us: u64, error_code: Option<i64>) {
+    /// Counts the response to a request that began at `started_us`, with the code of its error if it is one.
+    fn count_response(&self, method: &Method, started_us: u64, error_code: Option<i64>) {
         let micros = clock::monotonic_us().saturating_sub(started_us);
-        self.recorder.answered(method, micros, error_code);
+        self.recorder.responded(method, micros, error_code);
     }
 
     /// Counters of messages and calls.
@@ -377,8 +377,8 @@ impl Exchange {
     }
 }
 
-/// Whether the message does not count against the cluster's budget: it keeps a connection alive, or answers
-/// the node.
+/// Whether the message does not count against the cluster's budget: it keeps a connection alive, or responds
+/// to the node.
 fn is_free(message: &Message) -> bool {
     match message {
         Message::Request(request) => request.method == Method::Ping,

@@ -11,7 +11,7 @@ use super::revision::missing;
 use super::spans::{end_span, log_span};
 use super::{
     EncodedResponse, Events, Exchange, MessageOrigin, PendingCall, Rejected, Reply, Revision, capabilities,
-    listen, questions,
+    input_requests, listen,
 };
 use crate::admission::Slot;
 use crate::auth::client_address::address_block;
@@ -29,7 +29,7 @@ impl Exchange {
         from: &MessageOrigin,
     ) -> Result<Reply, Rejected> {
         let Revision::Modern(version) = revision else { unreachable!("{revision:?} is not modern") };
-        let refuse = |fault: RpcError| Rejected::of(&request.id, fault);
+        let refuse = |error: RpcError| Rejected::of(&request.id, error);
         let address = address_block(from.address);
         let caller = caller_of(&request, version, from.principal.clone(), address).map_err(refuse)?;
         let method = &request.method;
@@ -70,13 +70,13 @@ impl Exchange {
             served = self.serve_where_it_waits(&request, &caller, &responder) => served,
             () = lost(slot.as_deref()) => Err(self.cut_off(&request, &caller)),
         };
-        let served = served.and_then(|result| questions::check(result, &caller.capabilities));
+        let served = served.and_then(|result| input_requests::check(result, &caller.capabilities));
         end_span(&request, &served);
         let outcome = match served {
             Ok(result) => EncodedResponse::of(encode_modern_result(&request.id, &result, &self.server_info)),
-            Err(fault) => EncodedResponse::fault(&request.id, &fault),
+            Err(error) => EncodedResponse::error(&request.id, &error),
         };
-        self.count_answer(&request.method, started_us, outcome.error_code);
+        self.count_response(&request.method, started_us, outcome.error_code);
         outcome
     }
 }

@@ -22,9 +22,9 @@ pub struct MessageOrigin {
     pub session_id: Option<String>,
     /// Time at which its connection arrived.
     pub arrival: Arrival,
-    /// Place of its connection, if it has one.
+    /// Index of its connection, if it has one.
     pub slot: Option<Arc<Slot>>,
-    /// Whether other messages may precede the answer.
+    /// Whether other messages may precede the response.
     pub takes_stream: bool,
     /// Headers whose names begin with `mcp-`, and those of a trace: name in lower case, and value. `None`
     /// for a transport without headers.

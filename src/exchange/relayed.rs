@@ -10,9 +10,9 @@ use super::{Exchange, Revision, VersionHeader, detect_revision};
 use crate::mcp::{
     CallResult, Caller, Message, Outbound, RawJson, Request, Responder, RpcError, encode_call, parse,
 };
-use crate::relay::{RelayedAnswer, RelayedRequest};
+use crate::relay::{RelayedRequest, RelayedResponse};
 
-/// Bytes of notifications that are passed on with an answer; more are dropped.
+/// Bytes of notifications that are forwarded with a response; more are dropped.
 const MESSAGES_BYTES_MAX: usize = 64 * 1024;
 
 impl Exchange {
@@ -31,29 +31,29 @@ impl Exchange {
             address: caller.address,
             message: raw_of(&message)?,
         };
-        let answer = tokio::select! {
-            answer = Box::pin(relay.send(node, &relayed)) => answer?,
+        let response = tokio::select! {
+            response = Box::pin(relay.send(node, &relayed)) => response?,
             () = responder.cancelled().cancelled() => {
                 return Err(RpcError::internal("the request was cancelled"));
             }
         };
-        for message in answer.messages {
+        for message in response.messages {
             let _ = responder.send(message.into_bytes()).await;
         }
-        answer.outcome
+        response.outcome
     }
 
-    /// Answers a request that another node has passed on.
-    pub async fn answer_relayed(self: Arc<Self>, relayed: RelayedRequest) -> RelayedAnswer {
+    /// Responds to a request that another node has forwarded.
+    pub async fn respond_to_relayed(self: Arc<Self>, relayed: RelayedRequest) -> RelayedResponse {
         let mut messages = Vec::new();
         let outcome = self.serve_relayed(relayed, &mut messages).await;
-        RelayedAnswer { messages, outcome }
+        RelayedResponse { messages, outcome }
     }
 
     async fn serve_relayed(&self, relayed: RelayedRequest, messages: &mut Vec<RawJson>) -> CallResult {
-        let message = parse(relayed.message.into_bytes()).map_err(|(_, fault)| fault)?;
+        let message = parse(relayed.message.into_bytes()).map_err(|(_, error)| error)?;
         let revision =
-            detect_revision(&message, VersionHeader::NoSuchThing).map_err(|refused| refused.fault)?;
+            detect_revision(&message, VersionHeader::NoSuchThing).map_err(|refused| refused.error)?;
         let (Message::Request(request), Revision::Modern(version)) = (message, revision) else {
             return Err(RpcError::invalid_request("this is not a modern request"));
         };

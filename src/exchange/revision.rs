@@ -47,7 +47,7 @@ pub(super) fn detect_revision(message: &Message, header: VersionHeader<'_>) -> R
         Message::Request(request) => {
             let claimed = request.meta.protocol_version.as_deref();
             let opens = request.method == Method::Initialize;
-            of_request(claimed, opens, header).map_err(|fault| Rejected::of(&request.id, fault))
+            of_request(claimed, opens, header).map_err(|error| Rejected::of(&request.id, error))
         }
         Message::Notification(notification) => {
             let claimed = Meta::read(&notification.params)?.protocol_version;
@@ -115,8 +115,8 @@ mod tests {
 
     fn of(body: &str, header: VersionHeader<'_>) -> Result<Revision, i64> {
         detect_revision(&parse(body.to_owned()).unwrap(), header).map_err(|refused| {
-            assert_eq!(refused.fault.status, 400);
-            refused.fault.code
+            assert_eq!(refused.error.status, 400);
+            refused.error.code
         })
     }
 
@@ -164,7 +164,7 @@ mod tests {
         assert_eq!(of(&unknown, NEVER), Err(-32022));
         assert_eq!(of(&unknown, NOW), Err(-32020));
         let refused = detect_revision(&parse(unknown.to_owned()).unwrap(), NEVER).unwrap_err();
-        let data = refused.fault.data.unwrap();
+        let data = refused.error.data.unwrap();
         assert_eq!(data.get(), r#"{"requested":"v999.0.0","supported":["2026-07-28"]}"#);
     }
 

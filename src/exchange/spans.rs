@@ -74,17 +74,17 @@ pub(super) fn log_span(request: &Request) -> LogSpan {
 
 /// Notes how a request was answered.
 pub(super) fn end_span(request: &Request, served: &Result<RawJson, RpcError>) {
-    if let Err(fault) = served {
+    if let Err(error) = served {
         tracing::debug!(
             method = &*request.method,
-            code = fault.code,
-            why = fault.message,
+            code = error.code,
+            reason = error.message,
             "a request failed"
         );
     }
     let Some(span) = &request.meta.span else { return };
     match served {
-        Err(fault) => span.fail(fault.code.to_string()),
+        Err(error) => span.fail(error.code.to_string()),
         Ok(result) if is_tool_error(result) => span.fail(crate::telemetry::metrics::TOOL_ERROR.to_owned()),
         Ok(_) => {}
     }

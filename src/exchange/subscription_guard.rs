@@ -51,7 +51,7 @@ impl SubscriptionGuard {
         SubscriptionGuard { taken, _held: held }
     }
 
-    /// The next resource whose provider has answered; `None` after all have.
+    /// The next resource whose provider has responded; `None` after all have.
     pub(super) async fn next(&mut self) -> Option<String> {
         self.taken.recv().await
     }
@@ -85,8 +85,8 @@ async fn subscribe(exchange: &Exchange, caller: &Caller, uri: &str) -> Option<He
         meta: Meta::default(),
         param_headers: Vec::new(),
     };
-    if let Err(fault) = exchange.router.routes().serve(&request, caller, &responder).await {
-        tracing::debug!(uri, fault = ?fault.message, "an upstream refused a subscription");
+    if let Err(error) = exchange.router.routes().serve(&request, caller, &responder).await {
+        tracing::debug!(uri, error = ?error.message, "an upstream refused a subscription");
     }
     responder.take_held()
 }

@@ -21,7 +21,7 @@ pub struct Caller {
     pub principal: Arc<str>,
     /// Address by which the use of this client is counted: its own, or the first one of its IPv6 /64.
     pub address: IpAddr,
-    /// Questions that the client takes.
+    /// Server requests that the client takes.
     pub capabilities: Arc<ClientCapabilities>,
     /// `clientInfo`, raw, where the client sent it.
     pub client_info: Option<RawJson>,
@@ -46,7 +46,7 @@ impl Caller {
     }
 }
 
-/// Interface to a legacy session, for a server that sends more than answers.
+/// Interface to a legacy session, for a server that sends more than responses.
 pub trait SessionPort: Send + Sync {
     /// The session's id: unique in the cluster.
     fn key(&self) -> &str;
@@ -61,8 +61,8 @@ pub trait SessionPort: Send + Sync {
     fn least_log_level(&self) -> Option<LogLevel> {
         self.log_level()
     }
-    /// The open questions to its client; `None` if that cannot be asked outside of a request.
-    fn asks(&self) -> Option<Arc<ServerRequests>> {
+    /// The open server requests to its client; `None` if that cannot be asked outside of a request.
+    fn server_requests(&self) -> Option<Arc<ServerRequests>> {
         None
     }
     /// Whether it is subscribed to a resource under the name `uri`.
@@ -116,7 +116,7 @@ impl ClientCapabilities {
         (!has).then(|| json!({ name: needs }))
     }
 
-    /// Those for questions to the client.
+    /// Those for server requests to the client.
     #[must_use]
     pub fn for_questions(&self) -> RawObject {
         let mut members = RawObject::new();

@@ -1,4 +1,4 @@
-//! Offer of a provider, as one whole value: readers watch the newest, so a missed change cannot matter.
+//! Catalog of a provider, as one whole value: readers watch the newest, so a missed change cannot matter.
 
 use std::sync::Arc;
 
@@ -43,7 +43,7 @@ impl Item {
         let mut members = value.to_object().map_err(|error| format!("{noun}: {error}"))?;
         let key = members.text(kind.key()).map(String::from);
         let named = || key.as_ref().map_or_else(|| noun.to_owned(), |key| format!("{noun} {key:?}"));
-        let is_mended = entry::mend(kind, &mut members).map_err(|why| format!("{}: {why}", named()))?;
+        let is_mended = entry::mend(kind, &mut members).map_err(|reason| format!("{}: {reason}", named()))?;
         let raw = if is_mended { members.to_raw() } else { value.to_owned() };
         let key = key.ok_or_else(|| format!("{noun}: {} is missing", kind.key()))?;
         Ok(Item { key: key.into(), raw })
@@ -170,7 +170,7 @@ pub struct ServerCapabilities(pub RawObject);
 #[derive(Clone, Debug, Default)]
 pub struct Catalog {
     /// Capabilities, e.g. `tools`, `prompts`, `completions`.
-    pub offers: ServerCapabilities,
+    pub capabilities: ServerCapabilities,
     /// Text for the model on how to use the server, if any.
     pub instructions: Option<Arc<str>>,
     /// The tools.

@@ -3,8 +3,8 @@
 use bytes::Bytes;
 use smallvec::SmallVec;
 
-use super::answer::with_server_meta;
 use super::raw_object::escaped;
+use super::response::with_server_meta;
 use super::{Id, RawJson, RawObject, RpcError, raw};
 
 const START: &str = r#"{"jsonrpc":"2.0","id":"#;
@@ -28,20 +28,20 @@ pub fn encode_modern_result(id: &Id, result: &RawJson, server_info: &RawJson) ->
 
 /// `{"jsonrpc":"2.0","id":…,"error":{…}}`
 #[must_use]
-pub fn encode_error(id: &Id, fault: &RpcError) -> Bytes {
-    encode_error_under(Some(id.as_json()), fault)
+pub fn encode_error(id: &Id, error: &RpcError) -> Bytes {
+    encode_error_under(Some(id.as_json()), error)
 }
 
 /// An error for a message whose id could not be read. Legacy schemas allow no `null` id, so it is omitted.
 #[must_use]
-pub fn encode_error_without_id(fault: &RpcError) -> Bytes {
-    encode_error_under(None, fault)
+pub fn encode_error_without_id(error: &RpcError) -> Bytes {
+    encode_error_under(None, error)
 }
 
-fn encode_error_under(id: Option<&str>, fault: &RpcError) -> Bytes {
+fn encode_error_under(id: Option<&str>, error: &RpcError) -> Bytes {
     let id = id.map(|id| format!(r#""id":{id},"#)).unwrap_or_default();
-    let data = fault.data.as_ref().map(|data| format!(r#","data":{data}"#)).unwrap_or_default();
-    let (code, message) = (fault.code, raw(&fault.message));
+    let data = error.data.as_ref().map(|data| format!(r#","data":{data}"#)).unwrap_or_default();
+    let (code, message) = (error.code, raw(&error.message));
     Bytes::from(format!(r#"{{"jsonrpc":"2.0",{id}"error":{{"code":{code},"message":{message}{data}}}}}"#))
 }
 

@@ -1,6 +1,6 @@
 //! Shape that clients require of the entries of a list.
 //!
-//! Official SDKs validate an answer as a whole, so one invalid entry would hide all others. This module
+//! Official SDKs validate a response as a whole, so one invalid entry would hide all others. This module
 //! checks members that the protocol defines, by the strictest reading of all revisions. It repairs a value
 //! with an obvious meaning, removes an invalid optional member, and drops an entry only if a required member
 //! is missing. Members that no revision defines stay unchanged.
@@ -182,7 +182,7 @@ fn hold(members: &mut RawObject, rules: &[Rule]) -> Result<bool, String> {
         match fit(value, shape) {
             Ok(None) => continue,
             Ok(Some(mended)) => members.set(member, mended),
-            Err(why) if *is_required => return Err(format!("{member} {why}")),
+            Err(reason) if *is_required => return Err(format!("{member} {reason}")),
             Err(_) => {
                 members.remove(member);
             }
@@ -226,7 +226,7 @@ const OBJECT_SCHEMA: &[Rule] = &[
     may("required", Shape::List(&Shape::Text)),
 ];
 
-/// An object that cannot be read member by member (too many, or repeated keys) is passed on as it is: clients
+/// An object that cannot be read member by member (too many, or repeated keys) is forwarded as it is: clients
 /// read it.
 fn fit_object(
     value: &RawJson,
@@ -357,7 +357,7 @@ mod tests {
         ] {
             assert_eq!(shown(ListKind::Tools, mended).as_deref(), Ok(PLAIN), "{mended}");
         }
-        for (entry, why) in [
+        for (entry, reason) in [
             (r#"{"inputSchema":{"type":"object"}}"#, "name is missing"),
             (r#"{"name":7,"inputSchema":{"type":"object"}}"#, "name is not a valid string"),
             (r#"{"name":"t","inputSchema":7}"#, "\"t\": inputSchema is not an object"),
@@ -368,7 +368,7 @@ mod tests {
             ("7", "an object"),
         ] {
             let refused = shown(ListKind::Tools, entry).unwrap_err();
-            assert!(refused.contains(why), "{entry}: {refused}");
+            assert!(refused.contains(reason), "{entry}: {refused}");
         }
     }
 

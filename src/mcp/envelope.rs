@@ -17,11 +17,11 @@ const OPTIONAL: [&str; 7] =
 #[derive(Debug)]
 #[expect(clippy::large_enum_variant, reason = "most messages are requests, and a box is an allocation")]
 pub enum Message {
-    /// Expects an answer.
+    /// Expects a response.
     Request(Request),
-    /// Expects no answer.
+    /// Expects no response.
     Notification(Notification),
-    /// Answers a request of the node.
+    /// Responds to a request of the node.
     Response(Response),
 }
 
@@ -47,7 +47,7 @@ pub struct Request {
     pub params: RawObject,
     /// Content of `params._meta`.
     pub meta: Meta,
-    /// `Mcp-Param-*` headers as received (name without the prefix, value), to be passed on to an upstream.
+    /// `Mcp-Param-*` headers as received (name without the prefix, value), to be forwarded to an upstream.
     pub param_headers: Vec<(String, String)>,
 }
 
@@ -90,7 +90,7 @@ impl Notification {
     }
 }
 
-/// An answer to a request of the node.
+/// A response to a request of the node.
 #[derive(Clone, Debug)]
 pub struct Response {
     /// The id that we gave; `None` for an error without one.
@@ -105,9 +105,9 @@ pub struct Response {
 /// a transport takes those apart that a revision allows.
 ///
 /// # Errors
-/// The fault and, where it could still be read, the id to answer under.
+/// The error and, where it could still be read, the id for the response.
 pub fn parse(frame: impl Into<Bytes>) -> Result<Message, (Option<Id>, RpcError)> {
-    let text = utf8(frame.into()).map_err(|fault| (None, fault))?;
+    let text = utf8(frame.into()).map_err(|failure| (None, failure))?;
     let trimmed = text.trim_ascii();
     if trimmed.starts_with('[') {
         return Err((None, RpcError::invalid_request("a batch is not accepted; send one message at a time")));
@@ -135,7 +135,7 @@ pub fn parse(frame: impl Into<Bytes>) -> Result<Message, (Option<Id>, RpcError)>
         Some(method) => read_call(&whole, &envelope, method, params.as_ref(), id()),
         None => read_response(&whole, &envelope, result.as_ref(), id()),
     };
-    message.map_err(|fault| (id(), fault))
+    message.map_err(|failure| (id(), failure))
 }
 
 /// The messages of a batch, not read yet.
@@ -240,9 +240,9 @@ fn read_response(
 mod tests {
     use super::*;
 
-    fn fault(text: &str) -> (Option<Id>, i64) {
-        let (id, fault) = parse(text.to_owned()).unwrap_err();
-        (id, fault.code)
+    fn error(text: &str) -> (Option<Id>, i64) {
+        let (id, error) = parse(text.to_owned()).unwrap_err();
+        (id, error.code)
     }
 
     #[test]
@@ -299,7 +299,7 @@ mod tests {
     fn a_byte_order_mark_before_a_message_is_skipped() {
         let text = "\u{feff}{\"jsonrpc\":\"2.0\",\"id\":1,\"method\":\"ping\"}";
         assert!(matches!(parse(text.to_owned()), Ok(Message::Request(_))));
-        assert_eq!(fault("\u{feff}\u{feff}{}").1, -32700);
+        assert_eq!(error("\u{feff}\u{feff}{}").1, -32700);
     }
 
     #[test]
@@ -309,15 +309,15 @@ mod tests {
 
     #[test]
     fn each_malformed_message_gets_its_code_and_its_id() {
-        assert_eq!(fault("{").1, -32700);
-        assert_eq!(fault("[]").1, -32600);
-        assert_eq!(fault("7").1, -32600);
-        assert_eq!(fault(r#"{"jsonrpc":"2.0","id":1,"id":2,"method":"x"}"#).1, -32600);
-        assert_eq!(fault(r#"{"jsonrpc":"2.0","id":null,"method":"x"}"#).1, -32600);
-        let (id, code) = fault(r#"{"jsonrpc":"2.0","id":"q","method":"x","params":[1]}"#);
+        assert_eq!(error("{").1, -32700);
+        assert_eq!(error("[]").1, -32600);
+        assert_eq!(error("7").1, -32600);
+        assert_eq!(error(r#"{"jsonrpc":"2.0","id":1,"id":2,"method":"x"}"#).1, -32600);
+        assert_eq!(error(r#"{"jsonrpc":"2.0","id":null,"method":"x"}"#).1, -32600);
+        let (id, code) = error(r#"{"jsonrpc":"2.0","id":"q","method":"x","params":[1]}"#);
         assert_eq!((id.unwrap().as_json(), code), ("\"q\"", -32602));
-        let (id, code) = fault(r#"{"jsonrpc":"2.0","id":4,"method":"x","params":{"name":1,"name":2}}"#);
+        let (id, code) = error(r#"{"jsonrpc":"2.0","id":4,"method":"x","params":{"name":1,"name":2}}"#);
         assert_eq!((id.unwrap().as_json(), code), ("4", -32602));
-        assert_eq!(fault(r#"{"id":1,"method":"x"}"#).1, -32600);
+        assert_eq!(error(r#"{"id":1,"method":"x"}"#).1, -32600);
     }
 }

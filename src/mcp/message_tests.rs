@@ -91,7 +91,7 @@ fn repeats_a_name(pairs: &Pairs) -> bool {
 
 /// The message as the node sends it on, or the code of its refusal.
 fn passed_on(text: &str) -> Result<String, i64> {
-    let bytes = match parse(text.to_owned()).map_err(|(_, fault)| fault.code)? {
+    let bytes = match parse(text.to_owned()).map_err(|(_, error)| error.code)? {
         Message::Request(request) => encode_call(&request.id, &request.method, &request.params),
         Message::Notification(note) => encode_notification(&note.method, Some(&note.params.to_raw())),
         Message::Response(response) => encode_result(&response.id.unwrap(), &response.outcome.unwrap()),

@@ -13,10 +13,10 @@ use super::{Era, ListKind};
 /// once.
 const LIST_TTL_MS: u64 = 5_000;
 
-/// Way from a request to the provider that serves it.
+/// Route from a request to the provider that serves it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Routing {
-    /// No provider: the method concerns the session or the connection, or servers do not answer it.
+    /// No provider: the method concerns the session or the connection, or servers do not respond to it.
     Edge,
     /// None: the merged list answers it.
     List(ListKind),
@@ -80,7 +80,7 @@ impl MethodRow {
         MethodRow { routing: Routing::List(kind), ttl_ms: Some(LIST_TTL_MS), ..self.needs(kind.capability()) }
     }
 
-    const fn kept(self, ttl_ms: u64) -> MethodRow {
+    const fn cached(self, ttl_ms: u64) -> MethodRow {
         MethodRow { ttl_ms: Some(ttl_ms), ..self }
     }
 
@@ -92,8 +92,8 @@ impl MethodRow {
         MethodRow { name_header: Some(NameHeader { member, is_required: false }), ..self }
     }
 
-    /// MethodRow of a question that a server puts to a client.
-    const fn asks(self, client_capability: &'static str) -> MethodRow {
+    /// MethodRow of a server request that a server puts to a client.
+    const fn client_input(self, client_capability: &'static str) -> MethodRow {
         MethodRow { client_capability: Some(client_capability), ..self }
     }
 
@@ -124,17 +124,17 @@ macro_rules! methods {
                 }
             }
 
-            /// Its place in the table, or [`Method::KNOWN`] for another name.
+            /// Its index in the table, or [`Method::KNOWN`] for another name.
             #[must_use]
-            pub fn place(&self) -> usize {
+            pub fn index(&self) -> usize {
                 match self {
-                    $(Method::$variant => Place::$variant as usize,)+
+                    $(Method::$variant => Index::$variant as usize,)+
                     Method::Other(_) => Method::KNOWN,
                 }
             }
 
             /// Number of methods in the table.
-            pub const KNOWN: usize = [$(Place::$variant),+].len();
+            pub const KNOWN: usize = [$(Index::$variant),+].len();
 
             fn row(&self) -> MethodRow {
                 match self {
@@ -154,7 +154,7 @@ macro_rules! methods {
         }
 
         #[derive(Clone, Copy)]
-        enum Place {
+        enum Index {
             $($variant,)+
         }
 
@@ -176,7 +176,7 @@ methods! {
         BOTH.needs("prompts").routed(Routing::Name(ListKind::Prompts)).named_by("name");
     ResourcesList = "resources/list", BOTH.list(ListKind::Resources);
     TemplatesList = "resources/templates/list", BOTH.list(ListKind::Templates);
-    ResourcesRead = "resources/read", BOTH.needs("resources").routed(Routing::Uri).named_by("uri").kept(0);
+    ResourcesRead = "resources/read", BOTH.needs("resources").routed(Routing::Uri).named_by("uri").cached(0);
     ResourcesDirectory = "resources/directory/read", BOTH.needs("resources").routed(Routing::Uri);
     ResourcesSubscribe = "resources/subscribe", LEGACY.needs("resources").routed(Routing::Uri);
     ResourcesUnsubscribe = "resources/unsubscribe", LEGACY.needs("resources");
@@ -187,9 +187,9 @@ methods! {
     TasksCancel = "tasks/cancel", BOTH.routed(Routing::Task).maybe_named_by("taskId");
     TasksResult = "tasks/result", LEGACY.routed(Routing::Task);
     TasksList = "tasks/list", BOTH.routed(Routing::Task);
-    CreateElicitation = "elicitation/create", NOWHERE.asks("elicitation");
-    CreateMessage = "sampling/createMessage", NOWHERE.asks("sampling");
-    RootsList = "roots/list", NOWHERE.asks("roots");
+    CreateElicitation = "elicitation/create", NOWHERE.client_input("elicitation");
+    CreateMessage = "sampling/createMessage", NOWHERE.client_input("sampling");
+    RootsList = "roots/list", NOWHERE.client_input("roots");
     Initialized = "notifications/initialized", NOWHERE;
     Cancelled = "notifications/cancelled", NOWHERE;
     Progress = "notifications/progress", NOWHERE;
@@ -221,13 +221,13 @@ impl Method {
         self.row().capability
     }
 
-    /// Capability of the client that this request to it needs; `None` for methods that servers answer.
+    /// Capability of the client that this request to it needs; `None` for methods that servers serve.
     #[must_use]
     pub fn client_capability(&self) -> Option<&'static str> {
         self.row().client_capability
     }
 
-    /// Way to its provider.
+    /// Route to its provider.
     #[must_use]
     pub fn routing(&self) -> Routing {
         self.row().routing

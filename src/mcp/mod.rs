@@ -1,8 +1,7 @@
 //! The Model Context Protocol: messages, eras, errors, and the interfaces between transports and tools.
 //!
-//! Only the envelope of a message is parsed. All other members stay raw and are passed on unchanged.
+//! Only the envelope of a message is parsed. All other members stay raw and are forwarded unchanged.
 
-mod answer;
 mod caller;
 mod catalog;
 mod encode;
@@ -21,13 +20,11 @@ mod raw_object;
 pub mod refusal;
 mod request_state;
 mod responder;
+mod response;
 mod rpc_error;
 mod scan;
 mod task;
 
-pub use answer::{
-    INPUT_REQUIRED, add_cache_meta, add_server_meta, input_required, is_tool_error, text_result,
-};
 pub use caller::{ANONYMOUS, Caller, ClientCapabilities, SessionPort};
 pub use catalog::{Catalog, Item, List, ListKind, ServerCapabilities};
 pub use encode::{
@@ -47,8 +44,11 @@ pub use raw_json::{RawJson, raw};
 pub use raw_object::RawObject;
 pub use request_state::RequestStates;
 pub use responder::{
-    Disconnected, Held, Outbound, Outbox, Question, RESPONDER_MESSAGES_MAX, Responder, SERVER_REQUESTS_MAX,
-    ServerRequestError, ServerRequests,
+    Disconnected, Held, Outbound, Outbox, RESPONDER_MESSAGES_MAX, Responder, SERVER_REQUESTS_MAX,
+    ServerRequest, ServerRequestError, ServerRequests,
+};
+pub use response::{
+    INPUT_REQUIRED, add_cache_meta, add_server_meta, input_required, is_tool_error, text_result,
 };
 pub use rpc_error::{RpcError, code};
 pub use scan::{DEPTH_MAX, MEMBERS_MAX};

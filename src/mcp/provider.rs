@@ -10,7 +10,7 @@ use super::{Caller, Catalog, Era, Method, Notification, RawJson, RawObject, Requ
 
 /// `result` of one served request, raw, or the error.
 pub type CallResult = Result<RawJson, RpcError>;
-/// The future of one served request: its `result`, raw, or the fault.
+/// The future of one served request: its `result`, raw, or the error.
 pub type Served<'a> = Pin<Box<dyn Future<Output = CallResult> + Send + 'a>>;
 
 /// The extension's name in capabilities (2026-07-28).
@@ -22,7 +22,7 @@ pub struct TaskName {
     /// The upstream that runs the task.
     pub upstream: Arc<str>,
     /// Its id there.
-    pub own: Arc<str>,
+    pub upstream_id: Arc<str>,
 }
 
 /// Something that happened outside any request.
@@ -48,8 +48,9 @@ pub enum Event {
 
 /// Names of a provider's resources and tasks, as its clients know them.
 pub trait Names: Send + Sync {
-    /// `params` of a notification or question for `caller`, with these names in place of the provider's own.
-    fn shown(&self, caller: &Caller, method: &Method, params: RawObject) -> RawObject;
+    /// `params` of a notification or server request for `caller`, with these names in place of the provider's
+    /// own.
+    fn expose(&self, caller: &Caller, method: &Method, params: RawObject) -> RawObject;
 }
 
 /// A source of tools, prompts and resources.

@@ -141,8 +141,8 @@ impl RawObject {
         let mut text = String::with_capacity(around + members.max(1) + 1);
         text.extend(before.iter().copied());
         text.push('{');
-        for (place, (key, value)) in self.iter().enumerate() {
-            if place > 0 {
+        for (index, (key, value)) in self.iter().enumerate() {
+            if index > 0 {
                 text.push(',');
             }
             text.push('"');

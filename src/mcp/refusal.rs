@@ -48,9 +48,9 @@ refusals! {
     /// This principal has all the sessions on this node that it may have.
     PrincipalSessionsFull = 42_901, "principal_sessions_full",
         "too many sessions of one principal (session.per_principal_max); end some";
-    /// This session has too many unanswered requests.
+    /// This session has too many requests in flight.
     RequestsFull = 42_902, "requests_full",
-        "too many unanswered requests in this session (limits.requests_in_flight); wait for answers first";
+        "too many requests in flight in this session (limits.requests_in_flight); wait for responses first";
     /// This node has too many open listening streams.
     ListenersFull = 50_303, "listeners_full",
         "too many event streams on this node; try again soon";
@@ -69,18 +69,18 @@ refusals! {
     /// The messages that the clients of the whole cluster may send are used up.
     ClusterBudget = 50_312, "cluster_budget",
         "the cluster's limit on messages is reached; try again soon";
-    /// This client sends more a second than one may.
+    /// This client sends more per second than one may.
     TooFast = 42_906, "too_fast",
         "this client sends messages too fast; try again soon";
-    /// This address opens too many connections a second.
+    /// This address opens too many connections per second.
     ConnectingTooFast = 42_907, "connecting_too_fast",
         "too many new connections from your address (limits.connections_per_second_per_address)";
-    /// This address was refused too often. Only counted: it gets no answer.
+    /// This address was refused too often. Only counted: it gets no response.
     Blocked = 42_908, "blocked",
         "your address is blocked for a while (limits.block_after_violations)";
     /// This client's address has all the requests at an upstream that one may have.
     ClientRequestsFull = 42_903, "client_requests_full",
-        "too many unanswered requests from your address; wait for answers first";
+        "too many requests in flight from your address; wait for responses first";
     /// Too many sessions at an upstream, none of them idle.
     UpstreamSessionsFull = 50_310, "upstream_sessions_full",
         "too many sessions at an upstream; try again soon";

@@ -1,4 +1,4 @@
-//! `requestState` of calls that wait on a node for answers of their client.
+//! `requestState` of calls that wait on a node for responses of their client.
 //!
 //! It begins with the cluster and the node, so that any node knows where the call waits. The rest is random,
 //! so other clients cannot guess it. The node keeps the request and checks that the next one repeats it.
@@ -38,7 +38,7 @@ impl RequestStates {
         node.parse().ok()
     }
 
-    /// The answer to a request whose state names no call that waits for it, whatever the reason.
+    /// The response to a request whose state names no call that waits for it, whatever the reason.
     #[must_use]
     pub fn refusal() -> RpcError {
         RpcError::invalid_params("requestState is not valid or has expired")

@@ -1,5 +1,5 @@
-//! The way back to the client while one request runs: messages that precede its result, and questions to the
-//! client.
+//! The channel to the client while one request runs: messages that precede its result, and server requests to
+//! the client.
 //!
 //! Bounded: if a client does not read, `send` waits, which slows down the provider. Messages never pile up.
 
@@ -18,7 +18,7 @@ use crate::util::queue::{QueueReceiver, QueueSender};
 
 /// Messages that may wait in one responder before the sender has to.
 pub const RESPONDER_MESSAGES_MAX: usize = 64;
-/// Most open questions to one client.
+/// Most open server requests to one client.
 pub const SERVER_REQUESTS_MAX: usize = 64;
 
 /// Keeps something for a client at a provider, such as a subscription, until it is dropped.
@@ -31,7 +31,7 @@ pub enum Outbound {
     Message(Bytes),
     /// Legacy SSE: close the stream now; the client reconnects after `retry_ms` with its last event id.
     CloseStream {
-        /// Pause before the client reconnects, in milliseconds.
+        /// Backoff before the client reconnects, in milliseconds.
         retry_ms: u64,
     },
 }
@@ -41,38 +41,38 @@ pub enum Outbound {
 #[error("the client has disconnected")]
 pub struct Disconnected;
 
-/// Why a question to the client has no answer.
+/// Why a server request to the client has no response.
 #[derive(Debug, thiserror::Error)]
 pub enum ServerRequestError {
     /// This client accepts no requests (modern era, or no connection to it).
     #[error("this client accepts no requests from the server")]
     Unsupported,
-    /// Too many questions are open.
+    /// Too many server requests are open.
     #[error("{SERVER_REQUESTS_MAX} requests to the client are open already")]
     TooMany,
     /// The client disconnected, or the request was cancelled.
     #[error("the client has disconnected")]
     Disconnected,
-    /// It answered with a JSON-RPC error, raw.
-    #[error("the client answered with an error: {0}")]
+    /// It responded with a JSON-RPC error, raw.
+    #[error("the client responded with an error: {0}")]
     Refused(RawJson),
 }
 
-/// The way back for one request.
+/// The channel to the client for one request.
 #[derive(Clone)]
 pub struct Responder {
     frames: QueueSender<Outbound>,
-    asks: Option<Arc<ServerRequests>>,
-    asking: Arc<SharedAsking>,
+    server_requests: Option<Arc<ServerRequests>>,
+    shared: Arc<SharedState>,
     cancelled: CancellationToken,
 }
 
-/// Open questions of a request to its client, and whether its messages are read.
+/// Open server requests of a request to its client, and whether its messages are read.
 #[derive(Default)]
-struct Asking {
-    /// Its questions that are open.
+struct RequestState {
+    /// Its server requests that are open.
     open: usize,
-    /// The client does not read the messages, so there will be no answer.
+    /// The client does not read the messages, so there will be no response.
     is_unheard: bool,
     /// Progress that it has reported.
     progress: u64,
@@ -81,18 +81,18 @@ struct Asking {
 }
 
 #[derive(Default)]
-struct SharedAsking {
-    state: Mutex<Asking>,
+struct SharedState {
+    state: Mutex<RequestState>,
     changed: Notify,
 }
 
-impl SharedAsking {
-    fn change(&self, change: impl FnOnce(&mut Asking)) {
+impl SharedState {
+    fn change(&self, change: impl FnOnce(&mut RequestState)) {
         change(&mut self.state.lock());
         self.changed.notify_waiters();
     }
 
-    async fn wait_for(&self, holds: fn(&Asking) -> bool) {
+    async fn wait_for(&self, holds: fn(&RequestState) -> bool) {
         loop {
             let changed = self.changed.notified();
             if holds(&self.state.lock()) {
@@ -106,7 +106,7 @@ impl SharedAsking {
 /// Receiving end of a responder.
 pub struct Outbox {
     receiver: QueueReceiver<Outbound>,
-    asking: Arc<SharedAsking>,
+    shared: Arc<SharedState>,
 }
 
 impl Outbox {
@@ -120,50 +120,56 @@ impl Outbox {
         self.receiver.try_recv()
     }
 
-    /// Drops all messages, so that the request continues without its client; its questions end unanswered.
-    /// Returns when no more messages can arrive.
+    /// Drops all messages, so that the request continues without its client; its server requests end
+    /// unanswered. Returns when no more messages can arrive.
     pub async fn swallow(&mut self) {
-        self.asking.change(|asking| asking.is_unheard = true);
+        self.shared.change(|shared| shared.is_unheard = true);
         while self.receiver.recv().await.is_some() {}
     }
 }
 
 impl Responder {
-    /// A responder and the receiver of its messages. `asks`: the open questions of the legacy session; `None`
-    /// if the client cannot be asked.
+    /// A responder and the receiver of its messages. `server_requests`: the open server requests of the
+    /// legacy session; `None` if the client cannot be asked.
     #[must_use]
-    pub fn new(asks: Option<Arc<ServerRequests>>, cancelled: CancellationToken) -> (Responder, Outbox) {
+    pub fn new(
+        server_requests: Option<Arc<ServerRequests>>,
+        cancelled: CancellationToken,
+    ) -> (Responder, Outbox) {
         let (frames, receiver) = queue::bounded(RESPONDER_MESSAGES_MAX);
-        let asking = Arc::<SharedAsking>::default();
-        (Responder { frames, asks, asking: asking.clone(), cancelled }, Outbox { receiver, asking })
+        let shared = Arc::<SharedState>::default();
+        (
+            Responder { frames, server_requests, shared: shared.clone(), cancelled },
+            Outbox { receiver, shared },
+        )
     }
 
-    /// Whether this request waits for the client's answer to a question; that time is the client's.
+    /// Whether this request waits for the client's response to a server request; that time is the client's.
     #[must_use]
-    pub fn is_asking(&self) -> bool {
-        self.asking.state.lock().open > 0
+    pub fn awaits_input(&self) -> bool {
+        self.shared.state.lock().open > 0
     }
 
     /// Number of progress reports of this request.
     #[must_use]
     pub fn progress(&self) -> u64 {
-        self.asking.state.lock().progress
+        self.shared.state.lock().progress
     }
 
     /// Keeps `held` for the client after this request.
     pub fn hold(&self, held: Held) {
-        self.asking.state.lock().held = Some(held);
+        self.shared.state.lock().held = Some(held);
     }
 
     /// Takes over what the provider keeps for the client.
     #[must_use]
     pub fn take_held(&self) -> Option<Held> {
-        self.asking.state.lock().held.take()
+        self.shared.state.lock().held.take()
     }
 
-    /// Waits until no question of this request is open.
-    pub async fn answered(&self) {
-        self.asking.wait_for(|asking| asking.open == 0).await;
+    /// Waits until no server request of this request is open.
+    pub async fn input_received(&self) {
+        self.shared.wait_for(|shared| shared.open == 0).await;
     }
 
     /// Sends one encoded message; waits while the link is full.
@@ -180,7 +186,7 @@ impl Responder {
     /// [`Disconnected`] when the client no longer reads.
     pub async fn notify(&self, method: &str, params: &RawJson) -> Result<(), Disconnected> {
         if *method == *Method::Progress {
-            self.asking.state.lock().progress += 1;
+            self.shared.state.lock().progress += 1;
         }
         self.send(encode_notification(method, Some(params))).await
     }
@@ -201,8 +207,8 @@ impl Responder {
 
     /// Whether [`Responder::ask`] can succeed.
     #[must_use]
-    pub fn can_ask(&self) -> bool {
-        self.asks.is_some()
+    pub fn accepts_requests(&self) -> bool {
+        self.server_requests.is_some()
     }
 
     /// Sends a request to the client (legacy: `elicitation/create`, `sampling/createMessage`, `roots/list`)
@@ -213,50 +219,54 @@ impl Responder {
     /// # Errors
     /// See [`ServerRequestError`].
     pub async fn ask(&self, method: &str, params: Option<&RawJson>) -> Result<RawJson, ServerRequestError> {
-        let question = self.put(method, params).await?;
+        let server_request = self.put(method, params).await?;
         tokio::select! {
-            answer = question.answer() => answer,
+            response = server_request.response() => response,
             () = self.cancelled.cancelled() => Err(ServerRequestError::Disconnected),
         }
     }
 
-    /// Sends a request to the client. Its answer may arrive after the end of this request.
+    /// Sends a request to the client. Its response may arrive after the end of this request.
     ///
     /// # Errors
     /// As [`Responder::ask`].
-    pub async fn put(&self, method: &str, params: Option<&RawJson>) -> Result<Question, ServerRequestError> {
-        let asks = self.asks.clone().ok_or(ServerRequestError::Unsupported)?;
-        let question = Question::open(asks, Some(self.asking.clone()))?;
-        let sent = self.send(question.encoded(method, params)).await;
-        sent.map(|()| question).map_err(|_| ServerRequestError::Disconnected)
+    pub async fn put(
+        &self,
+        method: &str,
+        params: Option<&RawJson>,
+    ) -> Result<ServerRequest, ServerRequestError> {
+        let server_requests = self.server_requests.clone().ok_or(ServerRequestError::Unsupported)?;
+        let server_request = ServerRequest::open(server_requests, Some(self.shared.clone()))?;
+        let sent = self.send(server_request.encoded(method, params)).await;
+        sent.map(|()| server_request).map_err(|_| ServerRequestError::Disconnected)
     }
 }
 
-/// An open question to a client. Dropping it closes it.
-pub struct Question {
-    asks: Arc<ServerRequests>,
+/// An open server request to a client. Dropping it closes it.
+pub struct ServerRequest {
+    server_requests: Arc<ServerRequests>,
     id: Id,
-    answer: Option<oneshot::Receiver<ClientResult>>,
-    /// Questions of the request to which it belongs.
-    asking: Option<Arc<SharedAsking>>,
+    response: Option<oneshot::Receiver<ClientResult>>,
+    /// Server requests of the request to which it belongs.
+    shared: Option<Arc<SharedState>>,
 }
 
-impl Question {
-    /// A question that belongs to no request. Send it with [`Question::encoded`].
+impl ServerRequest {
+    /// A server request that belongs to no request. Send it with [`ServerRequest::encoded`].
     ///
     /// # Errors
     /// [`ServerRequestError::TooMany`].
-    pub fn new(asks: Arc<ServerRequests>) -> Result<Question, ServerRequestError> {
-        Question::open(asks, None)
+    pub fn new(server_requests: Arc<ServerRequests>) -> Result<ServerRequest, ServerRequestError> {
+        ServerRequest::open(server_requests, None)
     }
 
     fn open(
-        asks: Arc<ServerRequests>,
-        asking: Option<Arc<SharedAsking>>,
-    ) -> Result<Question, ServerRequestError> {
-        let (id, answer) = asks.open()?;
-        asking.iter().for_each(|asking| asking.change(|asking| asking.open += 1));
-        Ok(Question { asks, id, answer: Some(answer), asking })
+        server_requests: Arc<ServerRequests>,
+        shared: Option<Arc<SharedState>>,
+    ) -> Result<ServerRequest, ServerRequestError> {
+        let (id, response) = server_requests.open()?;
+        shared.iter().for_each(|shared| shared.change(|shared| shared.open += 1));
+        Ok(ServerRequest { server_requests, id, response: Some(response), shared })
     }
 
     /// The message for the client.
@@ -265,20 +275,20 @@ impl Question {
         encode_request(&self.id, method, params)
     }
 
-    /// Waits for the client's answer. Gives up when the client no longer reads the messages of the request.
+    /// Waits for the client's response. Gives up when the client no longer reads the messages of the request.
     ///
     /// # Errors
     /// See [`ServerRequestError`].
-    pub async fn answer(mut self) -> Result<RawJson, ServerRequestError> {
-        let answer = self.answer.take().ok_or(ServerRequestError::Disconnected)?;
+    pub async fn response(mut self) -> Result<RawJson, ServerRequestError> {
+        let response = self.response.take().ok_or(ServerRequestError::Disconnected)?;
         let unheard = async {
-            match &self.asking {
-                Some(asking) => asking.wait_for(|asking| asking.is_unheard).await,
+            match &self.shared {
+                Some(shared) => shared.wait_for(|shared| shared.is_unheard).await,
                 None => std::future::pending().await,
             }
         };
         tokio::select! {
-            answer = answer => match answer {
+            response = response => match response {
                 Ok(Ok(result)) => Ok(result),
                 Ok(Err(error)) => Err(ServerRequestError::Refused(error)),
                 Err(_) => Err(ServerRequestError::Disconnected),
@@ -288,16 +298,16 @@ impl Question {
     }
 }
 
-impl Drop for Question {
+impl Drop for ServerRequest {
     fn drop(&mut self) {
-        self.asks.close(&self.id);
-        self.asking.iter().for_each(|asking| asking.change(|asking| asking.open -= 1));
+        self.server_requests.close(&self.id);
+        self.shared.iter().for_each(|shared| shared.change(|shared| shared.open -= 1));
     }
 }
 
 type ClientResult = Result<RawJson, RawJson>;
 
-/// Open questions to one legacy client, by the id that we gave them.
+/// Open server requests to one legacy client, by the id that we gave them.
 #[derive(Debug)]
 pub struct ServerRequests {
     /// Starts the ids, so that two nodes never mint the same one for a session.
@@ -307,7 +317,7 @@ pub struct ServerRequests {
 }
 
 impl ServerRequests {
-    /// No open question; `prefix` starts every id.
+    /// No open server request; `prefix` starts every id.
     #[must_use]
     pub fn new(prefix: &str) -> ServerRequests {
         ServerRequests { prefix: prefix.to_owned(), next: AtomicU64::new(1), open: Mutex::default() }
@@ -315,13 +325,13 @@ impl ServerRequests {
 
     /// Passes a client's response to the code that waits for it; false if there is none (late, unknown or
     /// forged).
-    pub fn answer(&self, response: Response) -> bool {
+    pub fn deliver(&self, response: Response) -> bool {
         let Some(id) = response.id else { return false };
-        let asker = self.open.lock().remove(&id);
-        asker.is_some_and(|asker| asker.send(response.outcome).is_ok())
+        let waiter = self.open.lock().remove(&id);
+        waiter.is_some_and(|waiter| waiter.send(response.outcome).is_ok())
     }
 
-    /// Whether the code that asked still waits for this answer.
+    /// Whether the code that asked still waits for this response.
     #[must_use]
     pub fn is_open(&self, id: &Id) -> bool {
         self.open.lock().contains_key(id)

@@ -1,7 +1,7 @@
 //! Protocol errors: the `error` that a client gets if its message cannot be served.
 //!
-//! A fault is the answer to one request. A rejection under load is a refusal, and a failure of the node is an
-//! error; both end as a fault only at the edge.
+//! An error is the response to one request. A rejection under load is a refusal, and a failure of the node is
+//! an error; both end as an error only at the edge.
 
 use serde::{Deserialize, Serialize};
 
@@ -62,12 +62,12 @@ pub struct RpcError {
     pub message: String,
     /// `error.data`, raw.
     pub data: Option<RawJson>,
-    /// Status of an HTTP answer that holds only this fault.
+    /// Status of an HTTP response that holds only this error.
     pub status: u16,
 }
 
 impl RpcError {
-    /// A fault that HTTP answers with 200, as JSON-RPC over HTTP does for errors of the method itself.
+    /// An error that HTTP responses with 200, as JSON-RPC over HTTP does for errors of the method itself.
     #[must_use]
     pub fn new(code: i64, message: impl Into<String>) -> RpcError {
         RpcError { code, message: message.into(), data: None, status: 200 }
@@ -89,14 +89,14 @@ impl RpcError {
 
     /// -32700 under 400.
     #[must_use]
-    pub fn parse(why: impl Into<String>) -> RpcError {
-        RpcError::new(code::PARSE, format!("parse error: {}", why.into())).with_status(400)
+    pub fn parse(reason: impl Into<String>) -> RpcError {
+        RpcError::new(code::PARSE, format!("parse error: {}", reason.into())).with_status(400)
     }
 
     /// -32600 under 400.
     #[must_use]
-    pub fn invalid_request(why: impl Into<String>) -> RpcError {
-        RpcError::new(code::INVALID_REQUEST, why).with_status(400)
+    pub fn invalid_request(reason: impl Into<String>) -> RpcError {
+        RpcError::new(code::INVALID_REQUEST, reason).with_status(400)
     }
 
     /// -32601; modern answers it with 404, legacy with 200.
@@ -108,14 +108,14 @@ impl RpcError {
 
     /// -32602 under 200.
     #[must_use]
-    pub fn invalid_params(why: impl Into<String>) -> RpcError {
-        RpcError::new(code::INVALID_PARAMS, why)
+    pub fn invalid_params(reason: impl Into<String>) -> RpcError {
+        RpcError::new(code::INVALID_PARAMS, reason)
     }
 
     /// -32603 under 200.
     #[must_use]
-    pub fn internal(why: impl Into<String>) -> RpcError {
-        RpcError::new(code::INTERNAL, why)
+    pub fn internal(reason: impl Into<String>) -> RpcError {
+        RpcError::new(code::INTERNAL, reason)
     }
 
     /// Unknown resource: -32002 (legacy) or -32602 (modern), with `data.uri`.

@@ -36,7 +36,7 @@ pub(super) struct Scanner<'a> {
 /// Lets `read` scan the one value in `text`, which is nested at most `depth_max` deep.
 ///
 /// # Errors
-/// The first fault in the text, with its position.
+/// The first error in the text, with its position.
 pub(super) fn scan(
     text: &str,
     depth_max: usize,

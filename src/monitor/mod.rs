@@ -6,5 +6,5 @@
 mod cluster;
 mod recorder;
 
-pub use cluster::{ClusterFigures, Contact, FiguresMessage, Heard};
+pub use cluster::{ClusterMetrics, Contact, LastMessage, MetricsMessage};
 pub use recorder::{NewTransport, OpenConnection, Recorder};

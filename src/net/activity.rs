@@ -1,4 +1,4 @@
-//! The running requests of one connection, and the order to close it.
+//! The running requests of one connection, and the signal to close it.
 //!
 //! A request touches a few atomics and the clock, never a lock.
 
@@ -19,10 +19,10 @@ const FIRST_TIME: Duration = Duration::from_secs(1);
 /// Time for a connection that is asked to close to do so by itself.
 const FAREWELL_TIME: Duration = Duration::from_millis(25);
 
-/// Order to a connection. It is never taken back, only replaced by a higher one.
+/// Signal to a connection. It is never taken back, only replaced by a higher one.
 #[repr(u8)]
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub(super) enum CloseOrder {
+pub(super) enum CloseReason {
     /// Close, because no request is running.
     Idle = 1,
     /// Close after the running requests, because the node drains.
@@ -38,12 +38,12 @@ pub struct Activity {
     open: AtomicUsize,
     /// End of the last request, or the arrival of the connection, in milliseconds of our clock.
     quiet_ms: AtomicU64,
-    /// A [`CloseOrder`], or 0.
-    order: AtomicU8,
+    /// A [`CloseReason`], or 0.
+    close: AtomicU8,
     has_unsent: AtomicBool,
-    /// Wakes the connection when it gets an order.
+    /// Wakes the connection when it is told to.
     task: AtomicWaker,
-    gone: Mutex<Option<oneshot::Sender<()>>>,
+    closed: Mutex<Option<oneshot::Sender<()>>>,
 }
 
 impl Activity {
@@ -88,46 +88,46 @@ impl Activity {
 
     /// Whether the connection was told to close.
     pub fn is_told(&self) -> bool {
-        self.order.load(Ordering::Relaxed) != 0
+        self.close.load(Ordering::Relaxed) != 0
     }
 
     /// Tells the connection to close.
-    pub(super) fn order(&self, order: CloseOrder) {
-        self.order.fetch_max(order as u8, Ordering::Relaxed);
+    pub(super) fn close(&self, close: CloseReason) {
+        self.close.fetch_max(close as u8, Ordering::Relaxed);
         self.task.wake();
     }
 
-    /// Tells the connection to close to make room. The receiver resolves once it has, see
-    /// [`Activity::tell_gone`].
-    pub(super) fn dismiss(&self) -> oneshot::Receiver<()> {
-        let (gone, is_gone) = oneshot::channel();
-        *self.gone.lock() = Some(gone);
-        self.order(CloseOrder::Idle);
-        is_gone
+    /// Tells the connection that it is evicted. The receiver resolves once it has, see
+    /// [`Activity::notify_closed`].
+    pub(super) fn evict(&self) -> oneshot::Receiver<()> {
+        let (closed, is_closed) = oneshot::channel();
+        *self.closed.lock() = Some(closed);
+        self.close(CloseReason::Idle);
+        is_closed
     }
 
     /// Closes the connection at once.
     pub fn cut(&self) {
-        self.order(CloseOrder::Cut);
+        self.close(CloseReason::Cut);
     }
 
-    /// Whether the connection has `order` or a higher one. The task of `context` is woken when that changes.
-    pub(super) fn has(&self, order: CloseOrder, context: &Context<'_>) -> bool {
+    /// Whether the connection has `close` or a higher one. The task of `context` is woken when that changes.
+    pub(super) fn has(&self, close: CloseReason, context: &Context<'_>) -> bool {
         self.task.register(context.waker());
-        self.order.load(Ordering::Relaxed) >= order as u8
+        self.close.load(Ordering::Relaxed) >= close as u8
     }
 
     /// Resolves when the connection should close after its running requests. True: it is idle, so it may
     /// close once [`Activity::stays_idle`] resolves, although its client has not.
     pub async fn leaves(&self) -> bool {
         let told = |cx: &mut Context<'_>| {
-            let is_told = self.has(CloseOrder::Idle, cx);
-            if is_told { Poll::Ready(self.has(CloseOrder::Drain, cx)) } else { Poll::Pending }
+            let is_told = self.has(CloseReason::Idle, cx);
+            if is_told { Poll::Ready(self.has(CloseReason::Drain, cx)) } else { Poll::Pending }
         };
         let drains = poll_fn(told).await;
         // It may be a health check that has just arrived.
         if drains && self.begun() == 0 {
-            // On the heap, so that a connection that waits for the order is small.
+            // On the heap, so that a connection that waits for the request is small.
             Box::pin(tokio::time::sleep(FIRST_TIME)).await;
         }
         !drains
@@ -144,11 +144,11 @@ impl Activity {
     }
 
     /// The socket is closed and its slot is free.
-    pub(super) fn tell_gone(&self) {
-        self.order.fetch_max(CloseOrder::Idle as u8, Ordering::Relaxed);
-        if let Some(gone) = self.gone.lock().take() {
+    pub(super) fn notify_closed(&self) {
+        self.close.fetch_max(CloseReason::Idle as u8, Ordering::Relaxed);
+        if let Some(closed) = self.closed.lock().take() {
             // The receiver may be gone.
-            let _ = gone.send(());
+            let _ = closed.send(());
         }
     }
 }

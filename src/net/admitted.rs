@@ -1,4 +1,4 @@
-//! One admitted connection: its slot, its requests, and the order to close it.
+//! One admitted connection: its slot, its requests, and the signal to close it.
 
 use std::sync::Arc;
 
@@ -9,7 +9,7 @@ use crate::admission::drain::Arrival;
 /// An admitted connection; a clone is the same one.
 #[derive(Clone)]
 pub struct Admitted {
-    /// Its place within the limit.
+    /// Its index within the limit.
     pub slot: Arc<Slot>,
     /// Its running requests.
     pub activity: Arc<Activity>,

@@ -21,7 +21,7 @@ use tokio_util::either::Either;
 use tokio_util::task::TaskTracker;
 
 use super::Ending;
-use super::activity::{Activity, CloseOrder};
+use super::activity::{Activity, CloseReason};
 use super::admitted::Admitted;
 use super::open_connections::{Listed, OpenConnections};
 use crate::admission::{AcceptRate, ClientRates, Gate, Slot, TurnedAway};
@@ -34,15 +34,15 @@ use crate::util::clock;
 const BACKLOG: u32 = 2048;
 /// Silence after which the kernel asks whether a client is still there.
 const KEEPALIVE_TIME: Duration = Duration::from_secs(60);
-/// Pause after `accept` failed for lack of file descriptors or memory.
-const ACCEPT_PAUSE: Duration = Duration::from_millis(100);
+/// Backoff after `accept` failed for lack of file descriptors or memory.
+const ACCEPT_BACKOFF: Duration = Duration::from_millis(100);
 /// New clients that may wait at the same time until another connection has closed; more are refused.
 const WAITING_MAX: usize = 64;
 /// The longest wait of one.
-const ROOM_TIME: Duration = Duration::from_millis(50);
+const EVICTION_TIME: Duration = Duration::from_millis(50);
 /// The longest time between two looks for connections that are to be closed, in milliseconds.
 const LOOK_MS: u64 = 1_000;
-/// A draining node closes its connections in groups. Number of groups a second.
+/// A draining node closes its connections in groups. Number of groups per second.
 const TICKS_PER_S: u32 = 100;
 /// Time for the last refused clients to be told once the port is closed.
 const CLOSE_TIME: Duration = Duration::from_millis(100);
@@ -52,7 +52,7 @@ pub type Stream = Either<TcpStream, UnixStream>;
 
 /// A protocol that the connections of a listener speak.
 pub trait Protocol: Send + Sync + 'static {
-    /// Its name in the figures of connections.
+    /// Its name in the metrics of connections.
     const NAME: &str;
 
     /// Serves an admitted connection until it ends, or until it [leaves](Activity::leaves). If it must
@@ -60,7 +60,7 @@ pub trait Protocol: Send + Sync + 'static {
     fn serve(
         self: Arc<Self>,
         stream: Stream,
-        peer: SocketAddr,
+        remote: SocketAddr,
         connection: Admitted,
     ) -> impl Future<Output = ()> + Send;
 
@@ -68,7 +68,7 @@ pub trait Protocol: Send + Sync + 'static {
     fn refuse(
         self: Arc<Self>,
         stream: Stream,
-        peer: SocketAddr,
+        remote: SocketAddr,
         refusal: Refusal,
     ) -> impl Future<Output = ()> + Send;
 }
@@ -85,15 +85,16 @@ impl Listener {
     async fn accept(&self) -> io::Result<(Stream, SocketAddr)> {
         match self {
             Listener::Tcp(listener) => {
-                let (stream, peer) = listener.accept().await?;
-                // Without it each answer may wait 40 ms. It can only fail on a socket that is closed already.
+                let (stream, remote) = listener.accept().await?;
+                // Without it each response may wait 40 ms. It can only fail on a socket that is closed
+                // already.
                 let _ = stream.set_nodelay(true);
-                Ok((Either::Left(stream), peer))
+                Ok((Either::Left(stream), remote))
             }
             Listener::Unix(listener) => loop {
                 let (stream, _) = listener.accept().await?;
                 // Others can only come before the mode of the file is set.
-                let user = stream.peer_cred().map(|peer| peer.uid());
+                let user = stream.peer_cred().map(|remote| remote.uid());
                 if user.is_ok_and(|user| user == 0 || user == rustix::process::geteuid().as_raw()) {
                     return Ok((Either::Right(stream), ([127, 0, 0, 1], 0).into()));
                 }
@@ -170,8 +171,8 @@ pub struct Clients {
     open: Arc<OpenConnections>,
     /// Idle time after which a connection closes, in milliseconds.
     idle_timeout_ms: u64,
-    /// Idle time after which a connection may be closed to make room, in milliseconds.
-    make_room_ms: u64,
+    /// Idle time after which a connection may be evicted, in milliseconds.
+    evict_idle_ms: u64,
     /// New clients that wait until another connection has closed.
     waiting: Arc<Semaphore>,
 }
@@ -189,7 +190,7 @@ impl Clients {
             refused: TaskTracker::new(),
             open: Arc::default(),
             idle_timeout_ms: connections.idle_timeout_s * 1000,
-            make_room_ms: connections.make_room_idle_ms,
+            evict_idle_ms: connections.evict_idle_ms,
             waiting: Arc::new(Semaphore::new(WAITING_MAX)),
             options,
         })
@@ -216,8 +217,8 @@ impl Clients {
             let turn = self.options.gate.turn();
             let now_ms = clock::monotonic_ms();
             let next_ms = self.open.close_ended(now_ms, self.idle_timeout_ms).unwrap_or(u64::MAX);
-            let pause = Duration::from_millis(next_ms.saturating_sub(now_ms).min(look_ms));
-            let _ = tokio::time::timeout(pause, turn.ended()).await;
+            let delay = Duration::from_millis(next_ms.saturating_sub(now_ms).min(look_ms));
+            let _ = tokio::time::timeout(delay, turn.ended()).await;
         }
     }
 
@@ -230,10 +231,10 @@ impl Clients {
                 () = self.options.ending.close.cancelled() => break,
             };
             match accepted {
-                Ok((stream, peer)) => {
-                    self.admit(&protocol, stream, peer);
-                    if let Some(pause) = self.pace.pause() {
-                        tokio::time::sleep(pause).await;
+                Ok((stream, remote)) => {
+                    self.admit(&protocol, stream, remote);
+                    if let Some(delay) = self.pace.delay() {
+                        tokio::time::sleep(delay).await;
                     }
                 }
                 Err(error) if is_of_one_client(&error) => {}
@@ -243,13 +244,13 @@ impl Clients {
                     if failures.is_power_of_two() {
                         tracing::warn!(%error, failures, "cannot accept connections for now");
                     }
-                    tokio::time::sleep(ACCEPT_PAUSE).await;
+                    tokio::time::sleep(ACCEPT_BACKOFF).await;
                 }
             }
         }
         for _ in 0..BACKLOG {
-            let Some(Ok((stream, peer))) = listener.accept().now_or_never() else { break };
-            self.admit(&protocol, stream, peer);
+            let Some(Ok((stream, remote))) = listener.accept().now_or_never() else { break };
+            self.admit(&protocol, stream, remote);
         }
     }
 
@@ -264,7 +265,7 @@ impl Clients {
             let per_second = least.max(self.close_per_second.into());
             let at_once = usize::try_from(per_second / u128::from(TICKS_PER_S)).unwrap_or(usize::MAX);
             for part in all.chunks(at_once.max(1)) {
-                part.iter().for_each(|activity| activity.order(CloseOrder::Drain));
+                part.iter().for_each(|activity| activity.close(CloseReason::Drain));
                 tokio::time::sleep(Duration::from_secs(1) / TICKS_PER_S).await;
             }
             self.clients.wait().await;
@@ -276,41 +277,42 @@ impl Clients {
         self.options.ending.drained.cancel();
     }
 
-    fn begin<P: Protocol>(&self, protocol: &Arc<P>, stream: Stream, peer: SocketAddr, slot: Slot) {
+    fn begin<P: Protocol>(&self, protocol: &Arc<P>, stream: Stream, remote: SocketAddr, slot: Slot) {
         let counted = self.options.recorder.connection_opened(P::NAME);
         let activity = Arc::new(Activity::at(clock::monotonic_ms()));
         let (slot, arrival) = (Arc::new(slot), self.options.ending.state.arrival());
         let connection = Admitted { slot, activity, arrival };
         let entry = self.open.enter(&connection);
         if self.options.ending.drain.is_cancelled() {
-            connection.activity.order(CloseOrder::Drain);
+            connection.activity.close(CloseReason::Drain);
         }
-        let serving = protocol.clone().serve(stream, peer, connection.clone());
+        let serving = protocol.clone().serve(stream, remote, connection.clone());
         self.clients.spawn(Served { serving, _counted: counted, entry });
     }
 
-    fn admit<P: Protocol>(self: &Arc<Self>, protocol: &Arc<P>, stream: Stream, peer: SocketAddr) {
-        match self.options.rates.as_ref().map_or(Ok(()), |rates| rates.connect(peer.ip())) {
+    fn admit<P: Protocol>(self: &Arc<Self>, protocol: &Arc<P>, stream: Stream, remote: SocketAddr) {
+        match self.options.rates.as_ref().map_or(Ok(()), |rates| rates.connect(remote.ip())) {
             Ok(()) => {}
             Err(TurnedAway::Blocked) => return self.options.gate.count_refused(Refusal::Blocked),
             Err(TurnedAway::TooFast) => {
-                return self.refuse(protocol, stream, peer, Refusal::ConnectingTooFast);
+                return self.refuse(protocol, stream, remote, Refusal::ConnectingTooFast);
             }
         }
-        let refusal = match self.ask_gate() {
-            Ok(slot) => return self.begin(protocol, stream, peer, slot),
+        let refusal = match self.take_slot() {
+            Ok(slot) => return self.begin(protocol, stream, remote, slot),
             Err(refusal) => refusal,
         };
-        match self.make_room(refusal) {
-            Some(room) => {
+        match self.evict_idle(refusal) {
+            Some(freed) => {
                 let (clients, protocol) = (self.clone(), protocol.clone());
-                self.clients.spawn(async move { clients.admit_after(room, &protocol, stream, peer).await });
+                self.clients
+                    .spawn(async move { clients.admit_after(freed, &protocol, stream, remote).await });
             }
-            None => self.refuse(protocol, stream, peer, refusal),
+            None => self.refuse(protocol, stream, remote, refusal),
         }
     }
 
-    fn ask_gate(&self) -> Result<Slot, Refusal> {
+    fn take_slot(&self) -> Result<Slot, Refusal> {
         if self.options.ending.drain.is_cancelled() {
             Err(Refusal::Stopping)
         } else {
@@ -319,35 +321,35 @@ impl Clients {
     }
 
     /// Asks an idle connection to close, if a new client would get its slot.
-    fn make_room(&self, refusal: Refusal) -> Option<Room> {
+    fn evict_idle(&self, refusal: Refusal) -> Option<FreedSlot> {
         let is_used_up = matches!(refusal, Refusal::LimitReached | Refusal::ConnectionsFull);
         if !is_used_up || !self.options.gate.replaces() {
             return None;
         }
         let turn = self.waiting.clone().try_acquire_owned().ok()?;
-        let is_gone = self.open.dismiss_one(clock::monotonic_ms(), self.make_room_ms)?;
-        Some(Room { is_gone, _turn: turn })
+        let closed = self.open.evict_one(clock::monotonic_ms(), self.evict_idle_ms)?;
+        Some(FreedSlot { closed, _turn: turn })
     }
 
     /// Admits a new client once the other connection is closed.
     async fn admit_after<P: Protocol>(
         &self,
-        room: Room,
+        freed: FreedSlot,
         protocol: &Arc<P>,
         stream: Stream,
-        peer: SocketAddr,
+        remote: SocketAddr,
     ) {
-        let _ = tokio::time::timeout(ROOM_TIME, room.is_gone).await;
-        match self.ask_gate() {
-            Ok(slot) => self.begin(protocol, stream, peer, slot),
-            Err(refusal) => self.refuse(protocol, stream, peer, refusal),
+        let _ = tokio::time::timeout(EVICTION_TIME, freed.closed).await;
+        match self.take_slot() {
+            Ok(slot) => self.begin(protocol, stream, remote, slot),
+            Err(refusal) => self.refuse(protocol, stream, remote, refusal),
         }
     }
 
-    fn refuse<P: Protocol>(&self, protocol: &Arc<P>, stream: Stream, peer: SocketAddr, refusal: Refusal) {
+    fn refuse<P: Protocol>(&self, protocol: &Arc<P>, stream: Stream, remote: SocketAddr, refusal: Refusal) {
         self.options.gate.count_refused(refusal);
         if self.refused.len() < self.options.refused_max {
-            self.refused.spawn(protocol.clone().refuse(stream, peer, refusal));
+            self.refused.spawn(protocol.clone().refuse(stream, remote, refusal));
         }
     }
 }
@@ -369,14 +371,14 @@ impl<F: Future<Output = ()>> Future for Served<F> {
     fn poll(self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<()> {
         let served = self.project();
         // After the end of its slot nothing is served.
-        let is_cut = served.entry.activity.has(CloseOrder::Cut, cx);
+        let is_cut = served.entry.activity.has(CloseReason::Cut, cx);
         if is_cut { Poll::Ready(()) } else { served.serving.poll(cx) }
     }
 }
 
 /// A slot that will be free soon.
-struct Room {
-    is_gone: oneshot::Receiver<()>,
+struct FreedSlot {
+    closed: oneshot::Receiver<()>,
     _turn: OwnedSemaphorePermit,
 }
 

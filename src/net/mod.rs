@@ -1,4 +1,4 @@
-//! Connections of clients and operators, whatever protocol they speak: who is admitted, who makes room, and
+//! Connections of clients and operators, whatever protocol they speak: who is admitted, who is evicted, and
 //! how all end.
 
 mod activity;

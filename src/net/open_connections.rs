@@ -1,7 +1,7 @@
-//! The open connections, and the orders to close them: because they are idle, because new clients need their
-//! places, because the node drains, or because it has lost its share.
+//! The open connections, and the signals to close them: because they are idle, because new clients need their
+//! slots, because the node drains, or because it has lost its share.
 //!
-//! To make room, the one that has been idle longest is closed first. The order is approximate: requests do
+//! For an eviction, the one that has been idle longest is closed first. The order is approximate: requests do
 //! not update it. A new client triggers a search through all connections, at most ten times a second, and the
 //! result also serves later clients.
 
@@ -12,7 +12,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use parking_lot::Mutex;
 use tokio::sync::oneshot;
 
-use super::activity::{Activity, CloseOrder};
+use super::activity::{Activity, CloseReason};
 use super::admitted::Admitted;
 
 /// The shortest time between two looks through all connections, in milliseconds.
@@ -47,7 +47,7 @@ pub(super) struct Listed {
 impl Drop for Listed {
     fn drop(&mut self) {
         self.connections.all.lock().remove(&self.number);
-        self.activity.tell_gone();
+        self.activity.notify_closed();
     }
 }
 
@@ -76,7 +76,7 @@ impl OpenConnections {
             }
             let quiet = connection.activity.quiet_since_ms();
             if quiet.is_some_and(|since_ms| now_ms.saturating_sub(since_ms) >= idle_ms) {
-                connection.activity.order(CloseOrder::Idle);
+                connection.activity.close(CloseReason::Idle);
             }
         }
         next_ms
@@ -84,7 +84,7 @@ impl OpenConnections {
 
     /// Asks the connection to close that has been idle longest, if that is at least `idle_ms`. The receiver
     /// resolves once its slot is free. `None`: no idle connection is known.
-    pub(super) fn dismiss_one(&self, now_ms: u64, idle_ms: u64) -> Option<oneshot::Receiver<()>> {
+    pub(super) fn evict_one(&self, now_ms: u64, idle_ms: u64) -> Option<oneshot::Receiver<()>> {
         let idle_since_ms = |activity: &Activity| {
             activity.quiet_since_ms().filter(|since| now_ms.saturating_sub(*since) >= idle_ms)
         };
@@ -93,7 +93,7 @@ impl OpenConnections {
             while let Some(activity) = found.idle.pop() {
                 // It may have been used since, or be closed.
                 if idle_since_ms(&activity).is_some() {
-                    return Some(activity.dismiss());
+                    return Some(activity.evict());
                 }
             }
             if found.looked_ms.is_some_and(|looked_ms| now_ms < looked_ms + LOOK_MS) {
@@ -137,16 +137,16 @@ mod tests {
         let (young, busy, old, older) = (at(10), at(900), at(500), at(700));
         let serving = busy.1.begin();
         let is_told = |activity: &Activity| activity.quiet_since_ms().is_none();
-        let mut first = connections.dismiss_one(now_ms, 100).unwrap();
+        let mut first = connections.evict_one(now_ms, 100).unwrap();
         assert!(is_told(&older.1) && !is_told(&old.1));
-        assert!(first.try_recv().is_err(), "its place is not free yet");
+        assert!(first.try_recv().is_err(), "its slot is not free yet");
         drop(older);
         assert!(first.try_recv().is_ok());
-        let _second = connections.dismiss_one(now_ms, 100).unwrap();
+        let _second = connections.evict_one(now_ms, 100).unwrap();
         assert!(is_told(&old.1) && !is_told(&young.1));
-        assert!(connections.dismiss_one(now_ms, 100).is_none());
+        assert!(connections.evict_one(now_ms, 100).is_none());
         drop(serving);
-        assert!(connections.dismiss_one(now_ms + 200, 100).is_some(), "the young one has aged");
+        assert!(connections.evict_one(now_ms + 200, 100).is_some(), "the young one has aged");
         assert!(is_told(&young.1) && !is_told(&busy.1), "that was used just now");
     }
 
@@ -160,10 +160,10 @@ mod tests {
                 (connections.enter(&connection), connection.activity)
             })
             .into();
-        connections.dismiss_one(now_ms, 100).unwrap();
+        connections.evict_one(now_ms, 100).unwrap();
         drop(all[1].1.begin());
         drop(all.remove(2));
-        connections.dismiss_one(now_ms, 100).unwrap();
+        connections.evict_one(now_ms, 100).unwrap();
         assert!(all[1].1.quiet_since_ms().is_some(), "it was used");
         assert!(all[2].1.quiet_since_ms().is_none(), "the next in line");
     }

@@ -106,7 +106,7 @@ impl<S> Socket<S> {
     fn check(&mut self) -> io::Result<()> {
         if self.turn.is_over(clock::monotonic_ms()) {
             let ended =
-                || io::Error::new(io::ErrorKind::ConnectionAborted, "the quota of this node has ended");
+                || io::Error::new(io::ErrorKind::ConnectionAborted, "the share of this node has ended");
             self.turn = self.connection.slot.stay().ok_or_else(ended)?;
         }
         Ok(())
@@ -188,8 +188,8 @@ impl Socket<Stream> {
     }
 }
 
-fn timed_out(why: &'static str) -> io::Error {
-    io::Error::new(io::ErrorKind::TimedOut, why)
+fn timed_out(reason: &'static str) -> io::Error {
+    io::Error::new(io::ErrorKind::TimedOut, reason)
 }
 
 impl<S: AsyncRead + Unpin> AsyncRead for Socket<S> {
@@ -254,11 +254,11 @@ impl<S: AsyncWrite + Unpin> AsyncWrite for Socket<S> {
     }
 }
 
-/// Time for a client to take the last answer.
+/// Time for a client to take the last response.
 pub const PARTING_TIME: Duration = Duration::from_secs(1);
 
-/// Closes after the last answer. The rest of what the client sends is read first, because closing earlier
-/// would destroy that answer.
+/// Closes after the last response. The rest of what the client sends is read first, because closing earlier
+/// would destroy that response.
 pub async fn part(stream: &mut (impl AsyncRead + AsyncWrite + Unpin)) {
     let _ = tokio::time::timeout(PARTING_TIME, async {
         stream.shutdown().await?;

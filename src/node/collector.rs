@@ -9,7 +9,7 @@ use tokio_util::sync::CancellationToken;
 
 use super::error::NodeError;
 use crate::admin::NodeState;
-use crate::config::{Config, Origin};
+use crate::config::{Config, ValueSource};
 use crate::telemetry::{Collector, CollectorError, CollectorOptions, Traces};
 use crate::upstream::tls;
 
@@ -42,9 +42,9 @@ impl Telemetry {
             return Ok(nowhere);
         }
         let is_fixed = match config.settings.origin("telemetry.otlp_endpoint") {
-            Origin::Default => false,
-            Origin::Environment(name) => !name.starts_with("OTEL_"),
-            Origin::File(_) | Origin::Flag(_) => true,
+            ValueSource::Default => false,
+            ValueSource::Environment(name) => !name.starts_with("OTEL_"),
+            ValueSource::File(_) | ValueSource::Flag(_) => true,
         };
         let (collector, traces) = match connect(config, is_fixed, source, runtime) {
             Ok(connected) => connected,
@@ -85,11 +85,12 @@ fn connect(
     let options = CollectorOptions {
         endpoint: telemetry.otlp_endpoint.clone(),
         is_fixed,
-        tls: tls(&telemetry.otlp_endpoint, ca_file).map_err(|why| CollectorError(format!("otlp_{why}")))?,
+        tls: tls(&telemetry.otlp_endpoint, ca_file)
+            .map_err(|reason| CollectorError(format!("otlp_{reason}")))?,
         sample_ratio: telemetry.trace_sample_ratio,
         spans_per_second_max: NonZeroU32::new(telemetry.spans_per_second_max).unwrap_or(NonZeroU32::MIN),
         instance: format!("{} node {}", config.sections.cluster.name, config.node_id),
-        figures: source.recorder.figures().clone(),
+        metrics: source.recorder.metrics().clone(),
     };
     Collector::new(options, runtime)
 }

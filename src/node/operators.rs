@@ -15,7 +15,7 @@ use crate::transport::HttpProtocol;
 
 /// Connections of each, and as many that are refused.
 const CONNECTIONS_MAX: u32 = 64;
-/// Time for the last answers, in milliseconds.
+/// Time for the last responses, in milliseconds.
 const CLOSE_MS: u64 = 100;
 
 /// Serves `routes` at `port` and at the socket in `node_dir` until `close`.
@@ -27,7 +27,7 @@ pub(super) async fn serve(
 ) {
     let mut config = ServiceConfig::default();
     // The next one replaces the one that has been silent longest.
-    config.connections.make_room_idle_ms = 0;
+    config.connections.evict_idle_ms = 0;
     config.drain.timeout_ms = CLOSE_MS;
     let serve = |listener, routes| {
         let ending = Ending::at_once(close.clone());

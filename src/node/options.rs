@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use erlmcp_ledger::{Budget, GUARANTEED_PERCENT_MAX, Instance, Limits};
 use erlmcp_peer::{ClusterSecret, PeerRoutes};
-use erlmcp_raft::{Identity, ReplicaOptions, Timing};
+use erlmcp_raft::{NodeIdentity, ReplicaOptions, Timing};
 
 use super::Launch;
 use crate::config::{Config, FilesPlan, Lease, ServiceConfig};
@@ -27,18 +27,18 @@ const PROMOTE_LAG_ENTRIES: u64 = 250;
 const PROMOTE_AFTER_MS: u64 = 5_000;
 /// Interval at which the leader compares the members with what they should be.
 const RECONCILE_MS: u64 = 250;
-/// The longest wait for the group's answer to one command.
+/// The longest wait for the group's response to one command.
 const PROPOSE_TIMEOUT_MS: u64 = 5_000;
 /// The longest wait until an operator's action (drain, remove, transfer) is carried out. The command line
 /// waits longer (`ACTION_TIMEOUT`).
 const OPERATE_TIMEOUT_MS: u64 = 15_000;
 /// Time for attempts to hand over the leadership at the stop, in milliseconds.
-const HAND_OVER_MS: u64 = 2_000;
+const TRANSFER_MS: u64 = 2_000;
 /// Time without any request from the other nodes after which a leader hands over. Each sends one per second.
 const UNHEARD_MS: u64 = 4_000;
-/// Part of the memory for large answers that clients have not read.
-const ANSWERS_PART: u64 = 8;
-/// The longest pause between two attempts to join the cluster.
+/// Part of the memory for large responses that clients have not read.
+const RESPONSES_PART: u64 = 8;
+/// The longest backoff between two attempts to join the cluster.
 const JOIN_PAUSE_MS: u64 = 1_000;
 
 /// Threads that serve clients.
@@ -60,9 +60,9 @@ pub(super) fn service(launch: &Launch, files: &FilesPlan) -> ServiceConfig {
         let bodies = part(BODIES_PART).max(config.http.body_bytes_max);
         config.session.bytes_max = config.session.bytes_max.min(part(SESSIONS_PART));
         config.http.bodies_bytes_max = config.http.bodies_bytes_max.min(bodies);
-        // One answer of the greatest length must fit.
-        let answers = part(ANSWERS_PART).max(launch.config.sections.gateway.message_bytes_max);
-        config.http.answers_bytes_max = config.http.answers_bytes_max.min(answers);
+        // One response of the greatest length must fit.
+        let responses = part(RESPONSES_PART).max(launch.config.sections.gateway.message_bytes_max);
+        config.http.responses_bytes_max = config.http.responses_bytes_max.min(responses);
     }
     config
 }
@@ -77,7 +77,7 @@ pub(super) fn files(config: &Config, open_files: OpenFiles) -> FilesPlan {
             open_files,
             requests = plan.gateway.queue_requests_max,
             sessions = plan.gateway.sessions_max,
-            children = plan.gateway.children_max,
+            children = plan.gateway.processes_max,
             "the limit on open files allows fewer requests and sessions for each upstream than the gateway \
              keys"
         );
@@ -86,8 +86,8 @@ pub(super) fn files(config: &Config, open_files: OpenFiles) -> FilesPlan {
 }
 
 /// Identity of this process in the quota protocol.
-pub(super) fn quota_identity(launch: &Launch, identity: &Identity) -> erlmcp_quota::Identity {
-    erlmcp_quota::Identity {
+pub(super) fn lease_holder(launch: &Launch, identity: &NodeIdentity) -> erlmcp_quota::LeaseHolder {
+    erlmcp_quota::LeaseHolder {
         node: identity.node_id,
         incarnation: identity.incarnation,
         instance: Instance::new(u128::from_le_bytes(erlmcp_peer::random::bytes())),
@@ -96,7 +96,7 @@ pub(super) fn quota_identity(launch: &Launch, identity: &Identity) -> erlmcp_quo
     }
 }
 
-/// Length of a lease in milliseconds, and the guaranteed part in percent.
+/// Length of a lease in milliseconds, and the guaranteed share in percent.
 fn lease(config: &Config) -> (u64, u32) {
     let quota = &config.sections.quota;
     match quota.lease_ms {
@@ -151,7 +151,7 @@ fn reachable(address: SocketAddr) -> String {
 /// Options of the replica.
 pub(super) fn replica(
     launch: &Launch,
-    identity: Identity,
+    identity: NodeIdentity,
     secret: ClusterSecret,
     peer_listener: TcpListener,
     routes: PeerRoutes,
@@ -205,9 +205,9 @@ fn timing(config: &Config) -> Timing {
         election_max: ms(raft.election_max_ms),
         propose: ms(PROPOSE_TIMEOUT_MS),
         operate: ms(OPERATE_TIMEOUT_MS),
-        hand_over: ms(HAND_OVER_MS),
+        transfer_leadership: ms(TRANSFER_MS),
         unheard: ms(UNHEARD_MS),
-        join_pause: ms(JOIN_PAUSE_MS),
+        join_backoff: ms(JOIN_PAUSE_MS),
         reconcile: ms(RECONCILE_MS),
         promote_after: ms(PROMOTE_AFTER_MS),
         replace_after: ms(raft.dead_voter_after_ms),

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use erlmcp_peer::ClusterSecret;
 use erlmcp_quota::Settings;
-use erlmcp_raft::{Identity, Replica};
+use erlmcp_raft::{NodeIdentity, Replica};
 use futures_util::FutureExt;
 use parking_lot::Mutex;
 use tokio::runtime::{Builder, Handle, Runtime};
@@ -21,13 +21,13 @@ use super::stop::{self, Hints, Signals};
 use super::{operators, options, upstreams};
 use crate::admin::{Admin, AdminToken, NodeState, Readiness};
 use crate::admission::{Gate, SharedBudget};
-use crate::cluster::config_drift::Alike;
-use crate::cluster::quota::{KeptFile, ShareKeeper, ShareOptions};
+use crate::cluster::config_drift::ConfigDrift;
+use crate::cluster::quota::{GuaranteeFile, ShareKeeper, ShareOptions};
 use crate::cluster::relay_routes::WaitingCalls;
 use crate::cluster::{drain, leader_log, metrics_sync};
 use crate::config::ServiceConfig;
 use crate::exchange::{Exchange, ExchangeOptions, LISTENERS_MAX};
-use crate::monitor::{ClusterFigures, Recorder};
+use crate::monitor::{ClusterMetrics, Recorder};
 use crate::net::{Clients, Ending, Listener, ListenerOptions};
 use crate::router::{Router, TaskKey};
 use crate::telemetry::Traces;
@@ -83,10 +83,10 @@ async fn run_node(launch: Launch, bound: Bound, control: &Handle) -> Result<(), 
     let (identity, secret) = load_identity(&launch)?;
     let token = AdminToken::open(&config.admin_token_file)?;
     let task_key = TaskKey::derive(&secret.derive("task ids"));
-    let alike = Alike::default();
-    let cluster = ClusterFigures::new(config.sections.monitor.sync_interval_ms, clock::monotonic_ms());
+    let drift = ConfigDrift::default();
+    let cluster = ClusterMetrics::new(config.sections.monitor.sync_interval_ms, clock::monotonic_ms());
     let waiting = WaitingCalls::new(&secret, config.node_id);
-    let routes = waiting.routes(metrics_sync::routes(alike.routes(), &cluster), &config.sections.http);
+    let routes = waiting.routes(metrics_sync::routes(drift.routes(), &cluster), &config.sections.http);
     let options = options::replica(&launch, identity, secret, bound.peer, routes);
     let replica = spawn_on(control, Replica::start(options)).await??;
     let files = options::files(config, launch.open_files);
@@ -95,15 +95,15 @@ async fn run_node(launch: Launch, bound: Bound, control: &Handle) -> Result<(), 
     let service = Arc::new(options::service(&launch, &files));
     let (gate, share) = keep_share(&launch, &replica, service.http.connections_max, control);
     let upstreams = Arc::new(upstreams::start(config, &files, &gate, waiting.states.clone())?);
-    let comparing = alike.clone().watch(upstreams.clone(), replica.handle());
-    let source = status_source(&launch, gate, &replica, readiness, (upstreams.clone(), alike, cluster));
+    let comparing = drift.clone().watch(upstreams.clone(), replica.handle());
+    let source = status_source(&launch, gate, &replica, readiness, (upstreams.clone(), drift, cluster));
     let telling = metrics_sync::send(source.clone());
     let telemetry = Telemetry::start(config, &source, control, &ending.drain)?;
     let mut tasks = JoinSet::new();
     tasks.spawn(sample(source.clone(), ending.drain.clone()));
     let following = drain::follow(config.node_id, replica.handle().views(), ending.state.clone());
     let watching = leader_log::watch(replica.handle(), config.sections.raft.election_max_ms);
-    let parts = Parts {
+    let components = Components {
         service,
         source,
         token,
@@ -112,7 +112,7 @@ async fn run_node(launch: Launch, bound: Bound, control: &Handle) -> Result<(), 
         waiting,
         control: control.clone(),
     };
-    let reloader = serve(&launch, bound.ports, &mut tasks, &ending, parts);
+    let reloader = serve(&launch, bound.ports, &mut tasks, &ending, components);
     let beside = async { tokio::join!(following, comparing, watching, telling, at_hangups(hints, reloader)) };
     tasks.spawn(ending.drain.clone().run_until_cancelled_owned(beside).map(|_| ()));
     tracing::info!(node = config.node_id, http = %config.http_listen, peers = %config.peer_listen, "started");
@@ -145,21 +145,21 @@ async fn run_node(launch: Launch, bound: Bound, control: &Handle) -> Result<(), 
     outcome.map(|_| ())
 }
 
-/// Admits connections, at most `ceiling`, and keeps the node's part of the limit. The data directory must be
+/// Admits connections, at most `ceiling`, and keeps the node's share of the limit. The data directory must be
 /// locked by now.
 fn keep_share(launch: &Launch, replica: &Replica, ceiling: u32, control: &Handle) -> (Gate, ShareKeeper) {
     let (config, share) = (&launch.config, ShareKeeper::default());
-    let identity = options::quota_identity(launch, &replica.started_as);
-    let file = KeptFile::new(&config.node_dir, identity.incarnation);
-    let gate = Gate::new(Settings { identity, kept: file.read(), ceiling }, Arc::default());
+    let holder = options::lease_holder(launch, &replica.started_as);
+    let file = GuaranteeFile::new(&config.node_dir, holder.incarnation);
+    let gate = Gate::new(Settings { holder, guaranteed: file.read(), ceiling }, Arc::default());
     let configured = options::limits(config);
-    let keeping = ShareOptions { gate: gate.clone(), replica: replica.handle(), identity, file, configured };
+    let keeping = ShareOptions { gate: gate.clone(), replica: replica.handle(), holder, file, configured };
     control.spawn(share.run(keeping));
     (gate, share)
 }
 
 /// Service for clients and operators.
-struct Parts {
+struct Components {
     service: Arc<ServiceConfig>,
     source: Arc<NodeState>,
     token: AdminToken,
@@ -175,48 +175,51 @@ fn serve(
     ports: Ports,
     tasks: &mut JoinSet<()>,
     ending: &Ending,
-    parts: Parts,
+    components: Components,
 ) -> Arc<Reloader> {
     let config = &launch.config;
-    let providers = reload::providers(config, &parts.source);
-    let (recorder, gate) = (parts.source.recorder.clone(), parts.source.gate.clone());
+    let providers = reload::providers(config, &components.source);
+    let (recorder, gate) = (components.source.recorder.clone(), components.source.gate.clone());
     let start_wait = Duration::from_millis(config.sections.gateway.start_wait_ms);
     let router =
-        Router::start(providers, start_wait, parts.task_key, recorder.figures().clone(), &ending.drain);
-    let reloader =
-        Arc::new(Reloader { launch: launch.clone(), source: parts.source.clone(), router: router.clone() });
+        Router::start(providers, start_wait, components.task_key, recorder.metrics().clone(), &ending.drain);
+    let reloader = Arc::new(Reloader {
+        launch: launch.clone(),
+        source: components.source.clone(),
+        router: router.clone(),
+    });
     let reloading = reloader.clone();
     let exchange = Exchange::start(ExchangeOptions {
         router,
         recorder: recorder.clone(),
         server_info: options::server_info(),
         node_id: config.node_id,
-        config: parts.service.clone(),
+        config: components.service.clone(),
         listeners_max: LISTENERS_MAX,
         drain: ending.state.clone(),
         stop: ending.drain.clone(),
         budget: SharedBudget::of_cluster(&gate),
-        traces: parts.traces,
-        relay: Some(parts.waiting.relay(parts.source.replica.clone(), &config.sections.http)),
+        traces: components.traces,
+        relay: Some(components.waiting.relay(components.source.replica.clone(), &config.sections.http)),
     });
-    parts.waiting.serve(exchange.clone());
+    components.waiting.serve(exchange.clone());
     let rates = exchange.rates();
-    let edge = HttpService::new(exchange, parts.service.clone(), config.http_listen);
+    let edge = HttpService::new(exchange, components.service.clone(), config.http_listen);
     let admin = Admin::routes(Admin {
-        source: parts.source,
-        token: parts.token,
+        source: components.source,
+        token: components.token,
         host_check: edge.host_check().clone().also_at(config.admin_listen),
         reload: Box::new(move |is_dry_run| reloading.reload(is_dry_run)),
         rates: rates.clone(),
     });
     // Away from the threads of clients.
     let beside = operators::serve(ports.admin, config.node_dir.clone(), admin.clone(), ending.close.clone());
-    tasks.spawn_on(beside, &parts.control);
+    tasks.spawn_on(beside, &components.control);
     let routes = (Some(edge.clone()), edge.routes().merge(admin));
-    let http = HttpProtocol::new(routes, &parts.service, ending, rates.clone());
+    let http = HttpProtocol::new(routes, &components.service, ending, rates.clone());
     let lines = LineProtocol::new(edge, http.clone());
     let options = ListenerOptions { gate, recorder, rates, refused_max: REFUSED_MAX, ending: ending.clone() };
-    let clients = Clients::new(&parts.service, options);
+    let clients = Clients::new(&components.service, options);
     tasks.spawn(async move {
         let by_http = clients.accept(Listener::Tcp(ports.http), http);
         let by_tcp = async {
@@ -238,10 +241,10 @@ async fn at_hangups(mut hints: Hints, reloader: Arc<Reloader>) {
 }
 
 /// The identity of the data directory and the secret of the cluster.
-fn load_identity(launch: &Launch) -> Result<(Identity, ClusterSecret), NodeError> {
+fn load_identity(launch: &Launch) -> Result<(NodeIdentity, ClusterSecret), NodeError> {
     let config = &launch.config;
 
-    let identity = Identity::open(&config.node_dir)?;
+    let identity = NodeIdentity::open(&config.node_dir)?;
     if identity.node_id != config.node_id {
         return Err(erlmcp_raft::RaftError::OtherIdentity {
             dir: config.node_dir.clone(),
@@ -258,12 +261,12 @@ fn status_source(
     gate: Gate,
     replica: &Replica,
     readiness: Readiness,
-    (upstreams, alike, cluster): (Arc<Upstreams>, Alike, ClusterFigures),
+    (upstreams, drift, cluster): (Arc<Upstreams>, ConfigDrift, ClusterMetrics),
 ) -> Arc<NodeState> {
     let config = &launch.config;
     Arc::new(NodeState {
         replica: replica.handle(),
-        recorder: Arc::new(Recorder::new(gate.figures().clone())),
+        recorder: Arc::new(Recorder::new(gate.metrics().clone())),
         cluster,
         history: Mutex::new(History::new(clock::monotonic_ms())),
         first_term: OnceLock::new(),
@@ -276,7 +279,7 @@ fn status_source(
         started_ms: clock::monotonic_ms(),
         upstreams_wait_ms: config.sections.gateway.start_wait_ms,
         upstreams,
-        differences: Box::new(move || alike.differences()),
+        differences: Box::new(move || drift.differences()),
     })
 }
 
@@ -314,7 +317,7 @@ mod tests {
         let config = Config { node_dir: dir.path().into(), ..Config::load(1, &sources).unwrap() };
         let launch = Launch { config, sources, open_files: OpenFiles::read(), join: None };
         let secret = ClusterSecret::open(&dir.path().join("secret"), true).unwrap();
-        let (identity, _) = Identity::init(dir.path(), 1, true, &secret).unwrap();
+        let (identity, _) = NodeIdentity::init(dir.path(), 1, true, &secret).unwrap();
         let port = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
         let options = options::replica(&launch, identity, secret, port, Default::default());
         let replica = Replica::start(options).await.unwrap();

@@ -31,7 +31,7 @@ pub(super) fn options(config: &Config, files: &FilesPlan, gate: &Gate) -> Vec<Up
     let options = upstreams.map(|upstream| UpstreamOptions {
         call_max_ms: config.sections.http.request_max_ms,
         budget: SharedBudget::of_upstream(gate, &upstream.name),
-        figures: gate.figures().clone(),
+        metrics: gate.metrics().clone(),
         ..UpstreamOptions::new(upstream, files.gateway.clone())
     });
     options.collect()

@@ -1,4 +1,4 @@
-//! Requests that only another node can answer, because the call that they continue waits there.
+//! Requests that only another node can serve, because the call that they continue waits there.
 
 use std::net::IpAddr;
 use std::time::Duration;
@@ -22,9 +22,9 @@ pub struct RelayedRequest {
     pub message: RawJson,
 }
 
-/// The answer of that node.
+/// The response of that node.
 #[derive(Debug, Serialize, Deserialize)]
-pub struct RelayedAnswer {
+pub struct RelayedResponse {
     /// Notifications before the result.
     pub messages: Vec<RawJson>,
     /// The result, or the error.
@@ -34,12 +34,12 @@ pub struct RelayedAnswer {
 /// Finds the address of a member by its id.
 pub type Locate = Box<dyn Fn(u64) -> Option<Target> + Send + Sync>;
 
-/// The way to the nodes on which calls wait.
+/// The route to the nodes on which calls wait.
 pub struct Relay {
     states: RequestStates,
     client: PeerClient,
     locate: Locate,
-    /// The longest time for an answer.
+    /// The longest time for a response.
     longest: Duration,
 }
 
@@ -61,7 +61,7 @@ impl Relay {
     ///
     /// # Errors
     /// -32602 if the node is lost, and the call with it; -32603 if it refuses or cannot be understood.
-    pub async fn send(&self, node: u64, request: &RelayedRequest) -> Result<RelayedAnswer, RpcError> {
+    pub async fn send(&self, node: u64, request: &RelayedRequest) -> Result<RelayedResponse, RpcError> {
         let target = (self.locate)(node).ok_or_else(RequestStates::refusal)?;
         let body = to_body(request);
         let send = || self.client.post(&target, PeerChannel::Relay, PATH, body.clone(), self.longest);
@@ -70,11 +70,11 @@ impl Relay {
             // The connection may have been older than the process there. No state is served twice.
             sent = send().await;
         }
-        let broken = |why: String| RpcError::internal(format!("node {node} has this call: {why}"));
-        let answer = sent.map_err(|error| match error {
+        let broken = |reason: String| RpcError::internal(format!("node {node} has this call: {reason}"));
+        let response = sent.map_err(|error| match error {
             PeerError::Unreachable { .. } | PeerError::Lost { .. } => RequestStates::refusal(),
             error => broken(error.to_string()),
         })?;
-        serde_json::from_slice(&answer).map_err(|error| broken(error.to_string()))
+        serde_json::from_slice(&response).map_err(|error| broken(error.to_string()))
     }
 }

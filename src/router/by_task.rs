@@ -9,8 +9,8 @@ use serde_json::json;
 
 use super::owner::Owner;
 use super::request::RoutedRequest;
-use super::rewrite::{show_links, with_links};
-use super::task_ids::Says;
+use super::rewrite::{expose_links, with_links};
+use super::task_ids::TaskIdRole;
 use super::task_key::{Purpose, TaskKey};
 use super::task_memory::TaskMemory;
 use crate::mcp::{
@@ -30,25 +30,27 @@ impl Tasks {
         self.memory.created.forget(&Owner::session(session_key));
     }
 
-    /// A result of the provider in `place`, with sealed task ids for this caller. A task that it creates
+    /// A result of the provider in `index`, with sealed task ids for this caller. A task that it creates
     /// belongs to the caller.
-    pub(super) fn shown(&self, asked: &RoutedRequest<'_>, place: usize, result: RawJson) -> RawJson {
+    pub(super) fn expose(&self, routed: &RoutedRequest<'_>, index: usize, result: RawJson) -> RawJson {
         if !may_name_task(&result) {
             return result;
         }
         let Ok(mut members) = result.to_object() else { return result };
-        let (owner, upstream) = (Owner::of(asked.caller), self.providers[place].name());
-        let says = Says::in_result_of(&asked.request.method);
-        let has_ended = asked.caller.session.as_ref().is_some_and(|session| session.ended().is_cancelled());
-        if says == Says::MayCreate
+        let (owner, upstream) = (Owner::of(routed.caller), self.providers[index].name());
+        let role = TaskIdRole::in_result_of(&routed.request.method);
+        let has_ended = routed.caller.session.as_ref().is_some_and(|session| session.ended().is_cancelled());
+        if role == TaskIdRole::MayCreate
             && owner.is_somebody()
             && !has_ended
             && let Some(task) = created_task(&members)
-            && let Some(own) = task.text("taskId")
+            && let Some(upstream_id) = task.text("taskId")
         {
-            self.memory.created.note(&owner, upstream, &own);
+            self.memory.created.note(&owner, upstream, &upstream_id);
         }
-        says.show(&mut members, &|own| self.memory.key.seal(Purpose::Task, &owner, upstream, own));
+        role.expose(&mut members, &|upstream_id| {
+            self.memory.key.seal(Purpose::Task, &owner, upstream, upstream_id)
+        });
         members.to_raw()
     }
 
@@ -58,27 +60,27 @@ impl Tasks {
     /// The provider's own error; -32602 for a task that is unknown or belongs to another client; -32601 if no
     /// provider has tasks, or the revision lacks the method; -32021 for a modern client without the
     /// extension.
-    pub(super) async fn serve(&self, asked: &RoutedRequest<'_>) -> CallResult {
-        let (method, era) = (&asked.request.method, asked.caller.era());
-        if !(0..self.providers.len()).any(|place| asked.offers_tasks(place)) {
+    pub(super) async fn serve(&self, routed: &RoutedRequest<'_>) -> CallResult {
+        let (method, era) = (&routed.request.method, routed.caller.era());
+        if !(0..self.providers.len()).any(|index| routed.supports_tasks(index)) {
             return Err(RpcError::method_not_found(era, method));
         }
         if *method == Method::TasksList {
-            return self.list(asked).await;
+            return self.list(routed).await;
         }
         if era == Era::Modern
             && is_known(era, method)
-            && !asked.caller.capabilities.has_under("extensions", TASKS_EXTENSION)
+            && !routed.caller.capabilities.has_under("extensions", TASKS_EXTENSION)
         {
             return Err(RpcError::capability_missing(&json!({ "extensions": { TASKS_EXTENSION: {} } })));
         }
-        match asked.request.params.text("taskId") {
+        match routed.request.params.text("taskId") {
             Some(id) if TaskKey::is_sealed(&id) => {
-                let (place, own) = self.open(asked.caller, &id).ok_or_else(|| unknown(&id))?;
-                let mut request = asked.request.clone();
-                request.params.set("taskId", raw(&own));
-                let result = self.providers[place].serve(&request, asked.caller, asked.responder).await?;
-                Ok(self.shown(asked, place, with_links(self.providers[place].prefix(), result)))
+                let (index, upstream_id) = self.open(routed.caller, &id).ok_or_else(|| unknown(&id))?;
+                let mut request = routed.request.clone();
+                request.params.set("taskId", raw(&upstream_id));
+                let result = self.providers[index].serve(&request, routed.caller, routed.responder).await?;
+                Ok(self.expose(routed, index, with_links(self.providers[index].prefix(), result)))
             }
             _ if !is_known(era, method) => Err(RpcError::method_not_found(era, method)),
             Some(id) => Err(unknown(&id)),
@@ -86,31 +88,31 @@ impl Tasks {
         }
     }
 
-    /// Place of the upstream and its own id, if `id` is sealed for this caller.
+    /// Index of the upstream and its own id, if `id` is sealed for this caller.
     fn open(&self, caller: &Caller, id: &str) -> Option<(usize, String)> {
-        let (upstream, own) = self.memory.key.open(Purpose::Task, &Owner::of(caller), id)?;
-        Some((self.place(&upstream)?, own))
+        let (upstream, upstream_id) = self.memory.key.open(Purpose::Task, &Owner::of(caller), id)?;
+        Some((self.index(&upstream)?, upstream_id))
     }
 
-    /// Place of the provider `name`.
-    pub(super) fn place(&self, name: &str) -> Option<usize> {
+    /// Index of the provider `name`.
+    pub(super) fn index(&self, name: &str) -> Option<usize> {
         self.providers.iter().position(|provider| provider.name() == name)
     }
 
     /// The task that `id` names for this caller, to compare events with.
     pub(super) fn name(&self, caller: &Caller, id: &str) -> Option<TaskName> {
-        let (place, own) = self.open(caller, id)?;
-        Some(TaskName { upstream: self.providers[place].name().into(), own: own.into() })
+        let (index, upstream_id) = self.open(caller, id)?;
+        Some(TaskName { upstream: self.providers[index].name().into(), upstream_id: upstream_id.into() })
     }
 
     /// The params of a notification about `task`, with the names that this caller knows.
     pub(super) fn params_for(&self, caller: &Caller, task: &TaskName, params: &RawJson) -> RawObject {
         let mut members = params.to_object().unwrap_or_default();
         let (owner, upstream) = (Owner::of(caller), &task.upstream);
-        let show = |own: &str| self.memory.key.seal(Purpose::Task, &owner, upstream, own);
-        Says::IsTask.show(&mut members, &show);
-        if let Some(prefix) = self.place(upstream).and_then(|place| self.providers[place].prefix()) {
-            show_links(prefix, &mut members);
+        let expose = |upstream_id: &str| self.memory.key.seal(Purpose::Task, &owner, upstream, upstream_id);
+        TaskIdRole::IsTask.expose(&mut members, &expose);
+        if let Some(prefix) = self.index(upstream).and_then(|index| self.providers[index].prefix()) {
+            expose_links(prefix, &mut members);
         }
         members
     }

@@ -21,9 +21,9 @@ type Print = [u8; 32];
 pub(super) struct Mine(HashSet<Print>);
 
 impl Mine {
-    /// Whether `own` of `upstream` is among them.
-    pub(super) fn has(&self, upstream: &str, own: &str) -> bool {
-        self.0.contains(&print(upstream, own))
+    /// Whether `upstream_id` of `upstream` is among them.
+    pub(super) fn has(&self, upstream: &str, upstream_id: &str) -> bool {
+        self.0.contains(&print(upstream, upstream_id))
     }
 }
 
@@ -58,9 +58,9 @@ impl Created {
         Created { owned_max, held_max, books: Mutex::default() }
     }
 
-    /// Remembers that `owner` created `own` at `upstream`.
-    pub(super) fn note(&self, owner: &Owner, upstream: &str, own: &str) {
-        let print = print(upstream, own);
+    /// Remembers that `owner` created `upstream_id` at `upstream`.
+    pub(super) fn note(&self, owner: &Owner, upstream: &str, upstream_id: &str) {
+        let print = print(upstream, upstream_id);
         let mut books = self.books.lock();
         if let Some(owned) = books.by_owner.get(owner) {
             if owned.contains_key(&print) {
@@ -98,11 +98,11 @@ impl Created {
     }
 }
 
-fn print(upstream: &str, own: &str) -> Print {
+fn print(upstream: &str, upstream_id: &str) -> Print {
     let mut context = Context::new(&SHA256);
     context.update(upstream.as_bytes());
     context.update(b"\0");
-    context.update(own.as_bytes());
+    context.update(upstream_id.as_bytes());
     let mut print = [0; 32];
     print.copy_from_slice(context.finish().as_ref());
     print

@@ -12,25 +12,25 @@ use super::follow::{Followed, follow, follow_events};
 use super::merge::{Merged, Route};
 use super::names::warn_of_names;
 use super::request::RoutedRequest;
-use super::rewrite::{ProviderNames, shown_uri, with_links};
+use super::rewrite::{ProviderNames, exposed_uri, with_links};
 use super::task_memory::TaskMemory;
 use crate::mcp::{
     CallResult, Caller, Catalog, Era, Event, HeaderParam, ListKind, Method, Notification, Provider, RawJson,
     RawObject, Request, Responder, Routing, RpcError, Served, TaskName, add_cache_meta, is_tool_error, raw,
 };
-use crate::telemetry::metrics::{Figure, Register, TOOL_ERROR};
+use crate::telemetry::metrics::{Metric, Registry, TOOL_ERROR};
 use crate::util::clock;
 
 /// Longest wait until all upstreams have accepted a setting (a log level).
-const TOLD_WITHIN: Duration = Duration::from_secs(1);
+const BROADCAST_TIME: Duration = Duration::from_secs(1);
 
-/// One set of providers: the way from a request to each of them, and their lists as one.
+/// One set of providers: the route from a request to each of them, and their lists as one.
 pub struct Routes {
     pub(super) providers: Arc<[Arc<dyn Provider>]>,
     tasks: Tasks,
     legacy: Followed,
     modern: Followed,
-    figures: Arc<Register>,
+    metrics: Arc<Registry>,
     stop: CancellationToken,
 }
 
@@ -38,7 +38,7 @@ pub struct Routes {
 #[derive(Clone)]
 pub(super) struct Shared {
     pub(super) tasks: Arc<TaskMemory>,
-    pub(super) figures: Arc<Register>,
+    pub(super) metrics: Arc<Registry>,
 }
 
 impl Routes {
@@ -65,7 +65,7 @@ impl Routes {
             tasks,
             legacy,
             modern,
-            figures: shared.figures.clone(),
+            metrics: shared.metrics.clone(),
             stop: stop.clone(),
         });
         let named = routes.clone();
@@ -159,7 +159,7 @@ impl Routes {
     /// Lets the provider serve that the request names; lists are not served but are [`Routes::page`]s.
     ///
     /// # Errors
-    /// The provider's own fault; -32602 for an unknown tool, prompt or task; the era's "resource not found";
+    /// The provider's own error; -32602 for an unknown tool, prompt or task; the era's "resource not found";
     /// -32601 for an unknown method.
     pub fn serve<'a>(
         self: Arc<Self>,
@@ -173,13 +173,13 @@ impl Routes {
                 self.started(caller.era()).await;
                 merged = self.merged(caller.era());
             }
-            let asked = RoutedRequest { merged: &merged, request, caller, responder };
+            let routed = RoutedRequest { merged: &merged, request, caller, responder };
             let result = match request.method.routing() {
-                Routing::Name(kind) => self.resolve_name(&asked, kind).await,
-                Routing::Uri => Box::pin(self.resolve_uri(&asked)).await,
-                Routing::Reference => Box::pin(self.resolve_reference(&asked)).await,
-                Routing::All => Box::pin(self.to_all(&asked)).await,
-                Routing::Task => Box::pin(self.tasks.serve(&asked)).await,
+                Routing::Name(kind) => self.resolve_name(&routed, kind).await,
+                Routing::Uri => Box::pin(self.resolve_uri(&routed)).await,
+                Routing::Reference => Box::pin(self.resolve_reference(&routed)).await,
+                Routing::All => Box::pin(self.to_all(&routed)).await,
+                Routing::Task => Box::pin(self.tasks.serve(&routed)).await,
                 Routing::List(_) | Routing::Edge => {
                     Err(RpcError::method_not_found(caller.era(), &request.method))
                 }
@@ -197,72 +197,80 @@ impl Routes {
 
     /// Counts the time and the failures of a tool.
     pub(super) async fn timed(&self, tool: &Route, result: impl Future<Output = CallResult>) -> CallResult {
-        let name = &*tool.shown;
+        let name = &*tool.exposed;
         let started_us = clock::monotonic_us();
         let result = result.await;
-        let durations = tool.durations.get_or_init(|| self.figures.histogram(Figure::ToolDuration, name));
+        let durations = tool.durations.get_or_init(|| self.metrics.histogram(Metric::ToolDuration, name));
         durations.record(clock::monotonic_us().saturating_sub(started_us));
         let is_error = result.as_ref().is_ok_and(is_tool_error);
         if is_error {
-            self.figures.add_to(Figure::RequestsFailed, TOOL_ERROR, 1);
+            self.metrics.add_to(Metric::RequestsFailed, TOOL_ERROR, 1);
         }
         if is_error || result.is_err() {
-            self.figures.add_to(Figure::ToolCallsFailed, name, 1);
+            self.metrics.add_to(Metric::ToolCallsFailed, name, 1);
         }
         result
     }
 
-    async fn to_all(&self, asked: &RoutedRequest<'_>) -> CallResult {
-        let capability = asked.request.method.capability().unwrap_or_default();
-        let offering = self.providers.iter().zip(&asked.merged.offers);
-        let offering = offering.filter(|(_, offers)| offers.0.get(capability).is_some());
+    async fn to_all(&self, routed: &RoutedRequest<'_>) -> CallResult {
+        let capability = routed.request.method.capability().unwrap_or_default();
+        let offering = self.providers.iter().zip(&routed.merged.capabilities);
+        let offering = offering.filter(|(_, capabilities)| capabilities.0.get(capability).is_some());
         let told = join_all(offering.map(|(provider, _)| async {
-            if let Err(fault) = provider.serve(asked.request, asked.caller, asked.responder).await {
-                let method = &*asked.request.method;
-                tracing::debug!(provider = provider.name(), fault = ?fault.message, method, "refused");
+            if let Err(error) = provider.serve(routed.request, routed.caller, routed.responder).await {
+                let method = &*routed.request.method;
+                tracing::debug!(provider = provider.name(), error = ?error.message, method, "refused");
             }
         }));
         // An upstream that hangs gets the level at its next start.
-        let _ = tokio::time::timeout(TOLD_WITHIN, told).await;
+        let _ = tokio::time::timeout(BROADCAST_TIME, told).await;
         Ok(RawObject::new().to_raw())
     }
 
-    pub(super) async fn ask(&self, asked: &RoutedRequest<'_>, place: usize, request: &Request) -> CallResult {
-        let result = self.providers[place].serve(request, asked.caller, asked.responder).await?;
-        Ok(self.tasks.shown(asked, place, with_links(self.providers[place].prefix(), result)))
+    pub(super) async fn call(
+        &self,
+        routed: &RoutedRequest<'_>,
+        index: usize,
+        request: &Request,
+    ) -> CallResult {
+        let result = self.providers[index].serve(request, routed.caller, routed.responder).await?;
+        Ok(self.tasks.expose(routed, index, with_links(self.providers[index].prefix(), result)))
     }
 
     pub(super) async fn forward(
         &self,
-        asked: &RoutedRequest<'_>,
+        routed: &RoutedRequest<'_>,
         route: &Route,
         member: &str,
-        shown: &str,
+        exposed: &str,
     ) -> CallResult {
-        let result = if *route.own == *shown {
-            self.ask(asked, route.provider, asked.request).await?
+        let result = if *route.upstream_name == *exposed {
+            self.call(routed, route.provider, routed.request).await?
         } else {
-            let mut request = asked.request.clone();
-            request.params.set(member, raw(&*route.own));
-            self.ask(asked, route.provider, &request).await?
+            let mut request = routed.request.clone();
+            request.params.set(member, raw(&*route.upstream_name));
+            self.call(routed, route.provider, &request).await?
         };
-        if asked.request.method != Method::ResourcesRead {
+        if routed.request.method != Method::ResourcesRead {
             return Ok(result);
         }
         let prefix = self.providers[route.provider].prefix();
-        let usual = prefix.map_or_else(|| route.own.to_string(), |prefix| shown_uri(prefix, &route.own));
-        Ok(if *usual == *shown { result } else { shown_contents(&result, &usual, shown) })
+        let usual = prefix.map_or_else(
+            || route.upstream_name.to_string(),
+            |prefix| exposed_uri(prefix, &route.upstream_name),
+        );
+        Ok(if *usual == *exposed { result } else { expose_contents(&result, &usual, exposed) })
     }
 }
 
 /// A read resource names itself in its contents: there too it gets the name that the client used, in place of
 /// its usual one.
-fn shown_contents(result: &RawJson, usual: &str, shown: &str) -> RawJson {
+fn expose_contents(result: &RawJson, usual: &str, exposed: &str) -> RawJson {
     let Ok(mut members) = result.to_object() else { return result.to_owned() };
     let Ok(Some(mut contents)) = members.read::<Vec<RawObject>>("contents") else { return result.to_owned() };
     for content in &mut contents {
         if content.text("uri").as_deref() == Some(usual) {
-            content.set("uri", raw(shown));
+            content.set("uri", raw(exposed));
         }
     }
     members.set("contents", raw(&contents));
@@ -292,7 +300,7 @@ mod tests {
     use super::*;
     use crate::mcp::{Item, LEGACY_LATEST, List, Message, parse};
 
-    /// Answers each request with its own content, so that a test sees what arrived.
+    /// Responds to each request with its own content, so that a test sees what arrived.
     struct Mirror {
         name: &'static str,
         catalog: watch::Sender<Arc<Catalog>>,
@@ -345,10 +353,10 @@ mod tests {
         resources: &[&str],
         knows: &'static [&'static str],
     ) -> Arc<Mirror> {
-        let mut offers = RawObject::new();
-        offers.set("resources", raw(&serde_json::json!({})));
+        let mut capabilities = RawObject::new();
+        capabilities.set("resources", raw(&serde_json::json!({})));
         let catalog = Catalog {
-            offers: crate::mcp::ServerCapabilities(offers),
+            capabilities: crate::mcp::ServerCapabilities(capabilities),
             tools: list(ListKind::Tools, tools, 1),
             resources: list(ListKind::Resources, resources, 1),
             templates: list(ListKind::Templates, &[&format!("{name}://{{id}}/x")], 1),
@@ -370,12 +378,12 @@ mod tests {
         }
     }
 
-    pub(super) async fn ask(router: &Router, method: &str, params: &str) -> Result<String, i64> {
+    pub(super) async fn call(router: &Router, method: &str, params: &str) -> Result<String, i64> {
         let text = format!(r#"{{"jsonrpc":"2.0","id":1,"method":"{method}","params":{params}}}"#);
         let Ok(Message::Request(request)) = parse(text.to_owned()) else { panic!("no request: {text}") };
         let (responder, _frames) = Responder::new(None, CancellationToken::new());
-        let answer = router.routes().serve(&request, &caller(), &responder).await;
-        answer.map(|result| result.get().to_owned()).map_err(|fault| fault.code)
+        let response = router.routes().serve(&request, &caller(), &responder).await;
+        response.map(|result| result.get().to_owned()).map_err(|error| error.code)
     }
 
     fn start(providers: &[Arc<Mirror>]) -> (Arc<Router>, tokio_util::sync::DropGuard) {
@@ -391,12 +399,12 @@ mod tests {
     async fn a_call_reaches_its_provider_under_the_providers_own_name() {
         let (router, _stop) = start(&[mirror("a", &["x", "y"], &[], &[]), mirror("b", &["x"], &[], &[])]);
         let big = r#"{"name":"b__x","arguments":{"n":123456789012345678901234567890}}"#;
-        let answer = ask(&router, "tools/call", big).await.unwrap();
-        assert!(answer.contains(r#""from":"b""#) && answer.contains(r#""name":"x""#), "{answer}");
-        assert!(answer.contains("123456789012345678901234567890"), "{answer}");
-        assert_eq!(ask(&router, "tools/call", r#"{"name":"x"}"#).await, Err(-32602));
-        assert_eq!(ask(&router, "tools/call", "{}").await, Err(-32602));
-        assert_eq!(ask(&router, "nonsense", "{}").await, Err(-32601));
+        let response = call(&router, "tools/call", big).await.unwrap();
+        assert!(response.contains(r#""from":"b""#) && response.contains(r#""name":"x""#), "{response}");
+        assert!(response.contains("123456789012345678901234567890"), "{response}");
+        assert_eq!(call(&router, "tools/call", r#"{"name":"x"}"#).await, Err(-32602));
+        assert_eq!(call(&router, "tools/call", "{}").await, Err(-32602));
+        assert_eq!(call(&router, "nonsense", "{}").await, Err(-32601));
         let cursor = RawObject::parse(r#"{"cursor":7}"#).unwrap();
         let refused = router.routes().page(Era::Legacy, ListKind::Tools, &cursor, |result| result);
         assert_eq!(refused.unwrap_err().code, -32602);
@@ -410,10 +418,10 @@ mod tests {
         ];
         let (router, _stop) = start(&providers);
         for (uri, from) in [("a://7/x", "a"), ("hidden://z", "b"), ("b+t://same", "b")] {
-            let answer = ask(&router, "resources/read", &format!(r#"{{"uri":"{uri}"}}"#)).await.unwrap();
-            assert_eq!(answer, format!(r#"{{"contents":[{{"from":"{from}","uri":"{uri}"}}]}}"#));
+            let response = call(&router, "resources/read", &format!(r#"{{"uri":"{uri}"}}"#)).await.unwrap();
+            assert_eq!(response, format!(r#"{{"contents":[{{"from":"{from}","uri":"{uri}"}}]}}"#));
         }
-        assert_eq!(ask(&router, "resources/read", r#"{"uri":"none://"}"#).await, Err(-32002));
+        assert_eq!(call(&router, "resources/read", r#"{"uri":"none://"}"#).await, Err(-32002));
     }
 
     #[tokio::test]
@@ -421,7 +429,7 @@ mod tests {
         let providers = [mirror("a", &[], &[], &["skill://x"]), mirror("b", &[], &[], &["skill://y"])];
         let (router, _stop) = start(&providers);
         let read = async |uri: &str| {
-            ask(&router, "resources/directory/read", &format!(r#"{{"uri":"{uri}"}}"#)).await
+            call(&router, "resources/directory/read", &format!(r#"{{"uri":"{uri}"}}"#)).await
         };
         assert!(read("skill://y").await.unwrap().contains(r#""from":"b""#));
         assert_eq!(read("skill://z").await, Err(-32002));
@@ -437,7 +445,7 @@ mod tests {
         provider.catalog.send(Arc::new(next)).unwrap();
         catalog.changed().await.unwrap();
         assert!(catalog.borrow().tools.version > before);
-        assert!(ask(&router, "tools/call", r#"{"name":"new"}"#).await.is_ok());
+        assert!(call(&router, "tools/call", r#"{"name":"new"}"#).await.is_ok());
     }
 
     #[tokio::test]
@@ -452,7 +460,7 @@ mod tests {
         let tools = List { version: 1, items: tools.collect() };
         provider.catalog.send_replace(Arc::new(Catalog { tools, ..Catalog::default() }));
         let (router, _stop) = start(std::slice::from_ref(&provider));
-        let shown = |era| {
+        let exposed = |era| {
             let items = router.catalog(era).borrow().tools.items.clone();
             let schema = |item: &Item| {
                 let tool = item.raw.to_object().unwrap();
@@ -460,10 +468,10 @@ mod tests {
             };
             items.iter().map(schema).collect::<Vec<_>>()
         };
-        assert_eq!(shown(Era::Modern), schemas.map(|schema| Some(schema.to_owned())));
+        assert_eq!(exposed(Era::Modern), schemas.map(|schema| Some(schema.to_owned())));
         let completed = r#"{"anyOf":[],"type":"object"}"#;
         let expected = [None, Some(completed), Some(schemas[2])];
-        assert_eq!(shown(Era::Legacy), expected.map(|schema| schema.map(ToOwned::to_owned)));
+        assert_eq!(exposed(Era::Legacy), expected.map(|schema| schema.map(ToOwned::to_owned)));
     }
 
     #[tokio::test]

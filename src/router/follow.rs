@@ -10,7 +10,7 @@ use tokio::sync::{SetOnce, broadcast, watch};
 use tokio_util::sync::CancellationToken;
 
 use super::merge::{CatalogSource, Merged};
-use super::rewrite::shown_uri;
+use super::rewrite::exposed_uri;
 use crate::mcp::{Catalog, Era, Event, Provider};
 
 /// The merged catalogs of one era.
@@ -100,7 +100,7 @@ pub(super) async fn follow_events(
         match event {
             Ok(Event::ResourceUpdated { uri }) => {
                 if let Some(prefix) = &prefix {
-                    let uri = shown_uri(prefix, &uri).into();
+                    let uri = exposed_uri(prefix, &uri).into();
                     let _ = to.send(Event::ResourceUpdated { uri });
                 }
                 // Clients may have subscribed under its own name.

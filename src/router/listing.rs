@@ -4,7 +4,7 @@ use std::sync::OnceLock;
 
 use crate::mcp::{List, ListKind, RawJson, RawObject, RpcError, raw};
 
-/// Entries on one page. Most servers fit on one; it bounds the size of an answer.
+/// Entries on one page. Most servers fit on one; it bounds the size of a response.
 pub(super) const PAGE_ITEMS_MAX: usize = 1000;
 
 /// The results of one list, encoded at the first request.
@@ -31,31 +31,31 @@ impl Pages {
         cursor: Option<&str>,
         stamp: impl FnOnce(RawJson) -> RawJson,
     ) -> Result<RawJson, RpcError> {
-        let place = match cursor {
+        let index = match cursor {
             None => Some(0),
-            Some(cursor) => place_of(cursor),
+            Some(cursor) => index_of(cursor),
         };
-        let page = place.and_then(|place| Some((place, self.encoded.get(place)?)));
-        let (place, encoded) =
+        let page = index.and_then(|index| Some((index, self.encoded.get(index)?)));
+        let (index, encoded) =
             page.ok_or_else(|| RpcError::invalid_params(format!("unknown cursor {cursor:?}")))?;
-        Ok(encoded.get_or_init(|| stamp(result(kind, list, place))).clone())
+        Ok(encoded.get_or_init(|| stamp(result(kind, list, index))).clone())
     }
 }
 
 /// The page that a cursor names.
-fn place_of(cursor: &str) -> Option<usize> {
+fn index_of(cursor: &str) -> Option<usize> {
     let at = cursor.strip_prefix("at-")?.parse::<usize>().ok()?;
     at.is_multiple_of(PAGE_ITEMS_MAX).then_some(at / PAGE_ITEMS_MAX)
 }
 
-fn result(kind: ListKind, list: &List, place: usize) -> RawJson {
-    let start = place * PAGE_ITEMS_MAX;
+fn result(kind: ListKind, list: &List, index: usize) -> RawJson {
+    let start = index * PAGE_ITEMS_MAX;
     let rest = list.items.get(start..).unwrap_or_default();
-    let shown = &rest[..rest.len().min(PAGE_ITEMS_MAX)];
+    let exposed = &rest[..rest.len().min(PAGE_ITEMS_MAX)];
     let mut result = RawObject::new();
-    result.set(kind.member(), raw(&shown.iter().map(|item| &item.raw).collect::<Vec<_>>()));
-    if rest.len() > shown.len() {
-        result.set("nextCursor", raw(&format!("at-{}", start + shown.len())));
+    result.set(kind.member(), raw(&exposed.iter().map(|item| &item.raw).collect::<Vec<_>>()));
+    if rest.len() > exposed.len() {
+        result.set("nextCursor", raw(&format!("at-{}", start + exposed.len())));
     }
     result.to_raw()
 }

@@ -1,4 +1,4 @@
-//! The catalogs of all providers merged into one, with the way back from each name to its provider.
+//! The catalogs of all providers merged into one, with the route back from each name to its provider.
 
 use std::collections::HashMap;
 use std::sync::{Arc, OnceLock};
@@ -17,18 +17,18 @@ use crate::telemetry::metrics::Histogram;
 #[derive(Clone, Debug)]
 pub(super) struct Route {
     pub(super) provider: usize,
-    pub(super) own: Arc<str>,
+    pub(super) upstream_name: Arc<str>,
     /// The name in the list that clients see.
-    pub(super) shown: Arc<str>,
+    pub(super) exposed: Arc<str>,
     /// Times of the tool, found at its first call.
     pub(super) durations: OnceLock<Arc<Histogram>>,
 }
 
 impl Route {
     /// The way to a name that is not in any list.
-    pub(super) fn unlisted(provider: usize, own: &str) -> Route {
-        let own: Arc<str> = own.into();
-        Route { provider, shown: own.clone(), own, durations: OnceLock::new() }
+    pub(super) fn unlisted(provider: usize, upstream_name: &str) -> Route {
+        let upstream_name: Arc<str> = upstream_name.into();
+        Route { provider, exposed: upstream_name.clone(), upstream_name, durations: OnceLock::new() }
     }
 }
 
@@ -46,7 +46,7 @@ pub(super) struct Merged {
     names: Vec<Arc<str>>,
     prefixes: Vec<Option<Arc<str>>>,
     /// By provider: the capabilities it declares.
-    pub(super) offers: Vec<ServerCapabilities>,
+    pub(super) capabilities: Vec<ServerCapabilities>,
     /// By list, in the order of its kinds.
     routes: [ListRoutes; 4],
     headers: HashMap<Arc<str>, Vec<HeaderParam>>,
@@ -61,7 +61,7 @@ impl Merged {
         let headers = annotated.filter(|(_, params)| !params.is_empty()).collect();
         let routes = [tools.1, prompts.1, resources.1, templates.1];
         let catalog = Catalog {
-            offers: merge_offers(sources),
+            capabilities: merge_capabilities(sources),
             instructions: merge_instructions(sources),
             tools: tools.0,
             prompts: prompts.0,
@@ -73,7 +73,7 @@ impl Merged {
             catalog: Arc::new(catalog),
             names: sources.iter().map(|source| source.name.clone()).collect(),
             prefixes: sources.iter().map(|source| source.prefix.clone()).collect(),
-            offers: sources.iter().map(|source| source.catalog.offers.clone()).collect(),
+            capabilities: sources.iter().map(|source| source.catalog.capabilities.clone()).collect(),
             routes,
             headers,
             pages,
@@ -98,41 +98,51 @@ impl Merged {
     /// name with the usual prefix leads to an upstream that is shown without one.
     pub(super) fn route(&self, kind: ListKind, name: &str) -> Option<&Route> {
         let routes = &self.routes[kind as usize];
-        let alone = || routes.own.get(name).filter(|all| all.len() == 1).and_then(|all| all.first());
+        let alone =
+            || routes.upstream_name.get(name).filter(|all| all.len() == 1).and_then(|all| all.first());
         let with_prefix = || {
-            let (upstream, own) = name.split_once(separator(kind))?;
+            let (upstream, upstream_name) = name.split_once(separator(kind))?;
             let is_meant =
                 |provider: usize| *self.names[provider] == *upstream && self.prefixes[provider].is_none();
-            routes.shown.get(own).filter(|route| is_meant(route.provider))
+            routes.exposed.get(upstream_name).filter(|route| is_meant(route.provider))
         };
-        routes.shown.get(name).or_else(alone).or_else(with_prefix)
+        routes.exposed.get(name).or_else(alone).or_else(with_prefix)
     }
 
-    /// Shown names of entries whose own name is `own`.
-    pub(super) fn shown_for(&self, kind: ListKind, own: &str) -> Vec<Arc<str>> {
-        let all = self.routes[kind as usize].own.get(own).map(Vec::as_slice).unwrap_or_default();
-        all.iter().map(|route| self.shown(kind, route.provider, &route.own)).collect()
+    /// Exposed names of entries whose own name is `upstream_name`.
+    pub(super) fn exposed_for(&self, kind: ListKind, upstream_name: &str) -> Vec<Arc<str>> {
+        let all = self.routes[kind as usize]
+            .upstream_name
+            .get(upstream_name)
+            .map(Vec::as_slice)
+            .unwrap_or_default();
+        all.iter().map(|route| self.expose(kind, route.provider, &route.upstream_name)).collect()
     }
 
-    /// The name that clients see for `own` of `provider`; `own` itself if it is not listed.
-    pub(super) fn shown(&self, kind: ListKind, provider: usize, own: &Arc<str>) -> Arc<str> {
-        let Some(Some(prefix)) = self.prefixes.get(provider) else { return own.clone() };
-        let prefixed = prefixed(kind, prefix, own);
-        let route = self.routes[kind as usize].shown.get(&*prefixed);
-        if route.is_some_and(|route| route.provider == provider) { prefixed.into() } else { own.clone() }
+    /// The name that clients see for `upstream_name` of `provider`; `upstream_name` itself if it is not
+    /// listed.
+    pub(super) fn expose(&self, kind: ListKind, provider: usize, upstream_name: &Arc<str>) -> Arc<str> {
+        let Some(Some(prefix)) = self.prefixes.get(provider) else { return upstream_name.clone() };
+        let prefixed = prefixed(kind, prefix, upstream_name);
+        let route = self.routes[kind as usize].exposed.get(&*prefixed);
+        if route.is_some_and(|route| route.provider == provider) {
+            prefixed.into()
+        } else {
+            upstream_name.clone()
+        }
     }
 
-    /// Whether the provider in `place` declares tasks, in either era's way.
-    pub(super) fn offers_tasks(&self, place: usize) -> bool {
-        let Some(ServerCapabilities(offers)) = self.offers.get(place) else { return false };
-        let extensions = offers.object("extensions");
-        offers.get("tasks").is_some()
+    /// Whether the provider in `index` declares tasks, in either era's way.
+    pub(super) fn supports_tasks(&self, index: usize) -> bool {
+        let Some(ServerCapabilities(capabilities)) = self.capabilities.get(index) else { return false };
+        let extensions = capabilities.object("extensions");
+        capabilities.get("tasks").is_some()
             || extensions.is_some_and(|members| members.get(TASKS_EXTENSION).is_some())
     }
 
     /// The templates with their routes.
     pub(super) fn templates(&self) -> impl Iterator<Item = (&Arc<str>, &Route)> {
-        self.routes[ListKind::Templates as usize].shown.iter()
+        self.routes[ListKind::Templates as usize].exposed.iter()
     }
 
     /// The annotated parameters of `tool`.
@@ -141,13 +151,13 @@ impl Merged {
     }
 }
 
-/// Ways back from the names of one list.
+/// Routes back from the names of one list.
 #[derive(Default)]
 struct ListRoutes {
     /// By the name that clients see.
-    shown: HashMap<Arc<str>, Route>,
+    exposed: HashMap<Arc<str>, Route>,
     /// By the own names of entries that are shown with a prefix.
-    own: HashMap<Arc<str>, Vec<Route>>,
+    upstream_name: HashMap<Arc<str>, Vec<Route>>,
 }
 
 fn merge_list(sources: &[CatalogSource], kind: ListKind) -> (List, ListRoutes) {
@@ -156,20 +166,21 @@ fn merge_list(sources: &[CatalogSource], kind: ListKind) -> (List, ListRoutes) {
         let list = source.catalog.list(kind);
         merged.version += list.version;
         for item in &list.items {
-            let shown = match &source.prefix {
+            let exposed = match &source.prefix {
                 Some(prefix) => renamed(kind, prefix, item),
                 None => item.clone(),
             };
-            let own = item.key.clone();
-            let route = Route { provider, own, shown: shown.key.clone(), durations: OnceLock::new() };
-            if routes.shown.contains_key(&shown.key) {
+            let upstream_name = item.key.clone();
+            let route =
+                Route { provider, upstream_name, exposed: exposed.key.clone(), durations: OnceLock::new() };
+            if routes.exposed.contains_key(&exposed.key) {
                 continue;
             }
             if source.prefix.is_some() {
-                routes.own.entry(route.own.clone()).or_default().push(route.clone());
+                routes.upstream_name.entry(route.upstream_name.clone()).or_default().push(route.clone());
             }
-            routes.shown.insert(shown.key.clone(), route);
-            merged.items.push(shown);
+            routes.exposed.insert(exposed.key.clone(), route);
+            merged.items.push(exposed);
         }
     }
     (merged, routes)
@@ -183,9 +194,9 @@ fn renamed(kind: ListKind, provider: &str, item: &Item) -> Item {
 }
 
 /// The union: an object's members are united, `true` wins over `false`.
-fn merge_offers(sources: &[CatalogSource]) -> ServerCapabilities {
+fn merge_capabilities(sources: &[CatalogSource]) -> ServerCapabilities {
     let mut united = json!({});
-    for (name, value) in sources.iter().flat_map(|source| source.catalog.offers.0.iter()) {
+    for (name, value) in sources.iter().flat_map(|source| source.catalog.capabilities.0.iter()) {
         if let Ok(value) = serde_json::from_str::<Value>(value.get()) {
             unite(&mut united, json!({ name: value }));
         }
@@ -251,19 +262,23 @@ mod tests {
         let merged = Merged::of(&both);
         let names: Vec<&str> = merged.catalog.tools.items.iter().map(|item| &*item.key).collect();
         assert_eq!(names, ["a__echo", "a__x", "b__x", "b__y", "echo"]);
-        let to = |name: &str| merged.route(ListKind::Tools, name).map(|to| (to.provider, to.own.to_string()));
+        let to = |name: &str| {
+            merged.route(ListKind::Tools, name).map(|to| (to.provider, to.upstream_name.to_string()))
+        };
         assert_eq!(to("b__x"), Some((1, "x".to_owned())));
         assert_eq!(to("echo"), Some((2, "echo".to_owned())), "the node's own name wins");
         assert_eq!(to("y"), Some((1, "y".to_owned())));
         assert_eq!(to("x"), None, "it could be either's");
-        assert_eq!(merged.shown_for(ListKind::Tools, "x"), ["a__x".into(), "b__x".into()]);
-        assert_eq!(&*merged.shown(ListKind::Tools, 1, &"y".into()), "b__y");
+        assert_eq!(merged.exposed_for(ListKind::Tools, "x"), ["a__x".into(), "b__x".into()]);
+        assert_eq!(&*merged.expose(ListKind::Tools, 1, &"y".into()), "b__y");
     }
 
     #[test]
     fn a_name_with_a_prefix_still_works_when_the_upstream_is_the_only_one() {
         let merged = Merged::of(&[source("a", None, &["x"]), source("node", None, &["echo", "x"])]);
-        let to = |name: &str| merged.route(ListKind::Tools, name).map(|to| (to.provider, to.own.to_string()));
+        let to = |name: &str| {
+            merged.route(ListKind::Tools, name).map(|to| (to.provider, to.upstream_name.to_string()))
+        };
         assert_eq!((to("x"), to("a__x")), (Some((0, "x".to_owned())), Some((0, "x".to_owned()))));
         assert_eq!((to("b__x"), to("a__echo")), (None, None));
     }

@@ -21,8 +21,8 @@ pub(super) fn separator(kind: ListKind) -> &'static str {
 
 /// The name of a provider's entry as clients see it.
 #[must_use]
-pub(super) fn prefixed(kind: ListKind, prefix: &str, own: &str) -> String {
-    format!("{prefix}{}{own}", separator(kind))
+pub(super) fn prefixed(kind: ListKind, prefix: &str, upstream_name: &str) -> String {
+    format!("{prefix}{}{upstream_name}", separator(kind))
 }
 
 /// Whether the APIs of models take `name` for a tool: letters, digits, `_` and `-`, at most 64.

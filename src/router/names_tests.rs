@@ -16,7 +16,8 @@ use crate::mcp::{
 /// Every name of the provider contains it, and nothing else does.
 const OWN: &str = "mine";
 
-/// Answers with its own names in every place in which a message may have one, and remembers what it was told.
+/// Responds with its own names in every place in which a message may have one, and remembers what it was
+/// told.
 struct NameDropper {
     told: Mutex<Vec<String>>,
     names: Mutex<Option<Arc<dyn Names>>>,
@@ -65,12 +66,14 @@ impl Provider for NameDropper {
         Some("up")
     }
     fn catalog(&self, _: Era) -> watch::Receiver<Arc<Catalog>> {
-        let offers =
+        let capabilities =
             json!({"tasks": {}, "resources": {}, "extensions": {"io.modelcontextprotocol/tasks": {}}});
-        let offers = ServerCapabilities(RawObject::parse(&offers.to_string()).unwrap());
-        let mut catalog = Catalog { offers, ..Catalog::default() };
-        for (kind, own) in ListKind::ALL.into_iter().zip(["mine", "mine", "mine://1", "mine://{id}"]) {
-            let item = Item::read(kind, &raw(&json!({kind.key(): own}))).unwrap();
+        let capabilities = ServerCapabilities(RawObject::parse(&capabilities.to_string()).unwrap());
+        let mut catalog = Catalog { capabilities, ..Catalog::default() };
+        for (kind, upstream_name) in
+            ListKind::ALL.into_iter().zip(["mine", "mine", "mine://1", "mine://{id}"])
+        {
+            let item = Item::read(kind, &raw(&json!({kind.key(): upstream_name}))).unwrap();
             *catalog.list_mut(kind) = List { version: 1, items: vec![item] };
         }
         watch::channel(Arc::new(catalog)).1
@@ -83,12 +86,12 @@ impl Provider for NameDropper {
     }
     fn serve<'a>(&'a self, request: &'a Request, caller: &'a Caller, _: &'a Responder) -> Served<'a> {
         self.told.lock().unwrap().push(request.params.to_raw().get().to_owned());
-        let answer = match &request.method {
+        let response = match &request.method {
             Method::ToolsCall => created(caller.era()),
             Method::TasksResult => with_task(false),
             method => with_task(method.is_about_task()),
         };
-        Box::pin(async move { Ok(raw(&answer)) })
+        Box::pin(async move { Ok(raw(&response)) })
     }
     fn notify(&self, _: &Notification, _: &Caller) {}
     fn session_ended(&self, _: &str) {}
@@ -108,18 +111,18 @@ fn caller(version: Version) -> Caller {
 }
 
 /// Requires that a client finds none of the provider's own names in `text`, but names that lead back to it.
-fn assert_shown(what: &str, text: &str) {
+fn assert_exposed(what: &str, text: &str) {
     let rest = text.replace("up+mine://", "");
     assert!(!rest.contains(OWN), "{what} shows a name of the upstream itself: {text}");
     assert_ne!(rest, text, "{what} names nothing");
 }
 
-async fn ask(router: &Router, caller: &Caller, method: &str, params: &Value) -> String {
+async fn call(router: &Router, caller: &Caller, method: &str, params: &Value) -> String {
     let text = json!({"jsonrpc": "2.0", "id": 1, "method": method, "params": params}).to_string();
     let Ok(Message::Request(request)) = parse(text.to_owned()) else { panic!("no request: {text}") };
     let (responder, _frames) = Responder::new(None, CancellationToken::new());
-    let answer = router.routes().serve(&request, caller, &responder).await;
-    answer.unwrap_or_else(|fault| panic!("{method} {params}: {fault}")).get().to_owned()
+    let response = router.routes().serve(&request, caller, &responder).await;
+    response.unwrap_or_else(|error| panic!("{method} {params}: {error}")).get().to_owned()
 }
 
 /// The params of each request of `method` that names something, as a client writes them.
@@ -150,24 +153,24 @@ async fn providers_get_their_own_names_and_clients_get_names_that_lead_back() {
     let router = Router::start(vec![up.clone()], std::time::Duration::ZERO, key, Arc::default(), &stop);
     let names = up.names.lock().unwrap().clone().unwrap();
     for caller in [LEGACY_LATEST, MODERN_LATEST].map(caller) {
-        let call = ask(&router, &caller, "tools/call", &json!({"name": "up__mine"})).await;
-        let call = RawObject::parse(&call).unwrap();
+        let called = call(&router, &caller, "tools/call", &json!({"name": "up__mine"})).await;
+        let called = RawObject::parse(&called).unwrap();
         let task =
-            crate::mcp::created_task(&call).and_then(|task| task.text("taskId").map(String::from)).unwrap();
+            crate::mcp::created_task(&called).and_then(|task| task.text("taskId").map(String::from)).unwrap();
         for method in METHOD_NAMES.iter().copied().map(Method::from) {
-            let asked = if method.is_in(caller.era()) { params_of(&method, &task) } else { vec![] };
-            for params in asked {
-                assert_shown(&method, &ask(&router, &caller, &method, &params).await);
+            let routed = if method.is_in(caller.era()) { params_of(&method, &task) } else { vec![] };
+            for params in routed {
+                assert_exposed(&method, &call(&router, &caller, &method, &params).await);
                 let told = up.told.lock().unwrap().pop().unwrap();
                 assert!(told.contains(OWN) && !told.contains("up") && !told.contains(&*task), "{told}");
             }
             if !method.is_in(Era::Legacy) && !method.is_in(Era::Modern) {
-                let mut own = with_task(method.tells_of_task());
+                let mut upstream_name = with_task(method.tells_of_task());
                 if method == Method::ResourceUpdated {
-                    own["uri"] = json!("mine://1");
+                    upstream_name["uri"] = json!("mine://1");
                 }
-                let own = RawObject::parse(&own.to_string()).unwrap();
-                assert_shown(&method, names.shown(&caller, &method, own).to_raw().get());
+                let upstream_name = RawObject::parse(&upstream_name.to_string()).unwrap();
+                assert_exposed(&method, names.expose(&caller, &method, upstream_name).to_raw().get());
             }
         }
         let heard = router.routes().task_params(
@@ -175,6 +178,6 @@ async fn providers_get_their_own_names_and_clients_get_names_that_lead_back() {
             &router.routes().task(&caller, &task).unwrap(),
             &raw(&with_task(true)),
         );
-        assert_shown("an event of a task", heard.to_raw().get());
+        assert_exposed("an event of a task", heard.to_raw().get());
     }
 }

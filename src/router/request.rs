@@ -12,8 +12,8 @@ pub(super) struct RoutedRequest<'a> {
 }
 
 impl RoutedRequest<'_> {
-    /// Whether the provider in `place` has tasks for this caller's era.
-    pub(super) fn offers_tasks(&self, place: usize) -> bool {
-        self.merged.offers_tasks(place)
+    /// Whether the provider in `index` has tasks for this caller's era.
+    pub(super) fn supports_tasks(&self, index: usize) -> bool {
+        self.merged.supports_tasks(index)
     }
 }

@@ -8,7 +8,7 @@ use super::dispatch::Routes;
 use super::merge::{Merged, Route};
 use super::names::prefixed;
 use super::request::RoutedRequest;
-use super::rewrite::shown_uri;
+use super::rewrite::exposed_uri;
 use crate::mcp::{CallResult, ListKind, Method, RpcError, Served, code, raw};
 
 /// Upstreams that are asked at the same time for a resource that none of them lists.
@@ -16,19 +16,20 @@ const READS_AT_ONCE: usize = 32;
 
 impl Routes {
     /// Resolves the name of a tool or prompt, and forwards the request to its provider.
-    pub(super) async fn resolve_name(&self, asked: &RoutedRequest<'_>, kind: ListKind) -> CallResult {
-        let name = asked.request.params.required("name")?;
-        if let Some(route) = asked.merged.route(kind, &name) {
-            let result = pin!(self.forward(asked, route, "name", &name));
+    pub(super) async fn resolve_name(&self, routed: &RoutedRequest<'_>, kind: ListKind) -> CallResult {
+        let name = routed.request.params.required("name")?;
+        if let Some(route) = routed.merged.route(kind, &name) {
+            let result = pin!(self.forward(routed, route, "name", &name));
             return if kind == ListKind::Tools { self.timed(route, result).await } else { result.await };
         }
         // An upstream that has not listed its tools yet returns its own state.
         let not_listed = || self.providers.iter().enumerate().filter(|(_, provider)| !provider.is_listed());
-        for (place, provider) in not_listed() {
-            let own = provider.prefix().and_then(|prefix| name.strip_prefix(&prefixed(kind, prefix, "")));
-            if let Some(own) = own {
-                let route = Route::unlisted(place, own);
-                return self.forward(asked, &route, "name", &name).await;
+        for (index, provider) in not_listed() {
+            let upstream_name =
+                provider.prefix().and_then(|prefix| name.strip_prefix(&prefixed(kind, prefix, "")));
+            if let Some(upstream_name) = upstream_name {
+                let route = Route::unlisted(index, upstream_name);
+                return self.forward(routed, &route, "name", &name).await;
             }
         }
         let noun = kind.noun();
@@ -41,7 +42,7 @@ impl Routes {
             let data = serde_json::json!({ "upstream": upstream, "mayHaveRun": false });
             return Err(RpcError::internal(text).with_data(&data));
         }
-        Err(match asked.merged.shown_for(kind, &name).as_slice() {
+        Err(match routed.merged.exposed_for(kind, &name).as_slice() {
             [] => RpcError::invalid_params(format!("unknown {noun} {name:?}")),
             all => RpcError::invalid_params(format!(
                 "{noun} {name:?} exists at several upstreams; use one of: {}",
@@ -52,51 +53,52 @@ impl Routes {
 
     /// First by the list, then by the templates, then by asking the providers that have resources, because
     /// they may have unlisted ones.
-    pub(super) async fn resolve_uri(&self, asked: &RoutedRequest<'_>) -> CallResult {
-        let uri = asked.request.params.required("uri")?;
-        if let Some(route) = asked.merged.route(ListKind::Resources, &uri) {
-            return self.forward(asked, route, "uri", &uri).await;
+    pub(super) async fn resolve_uri(&self, routed: &RoutedRequest<'_>) -> CallResult {
+        let uri = routed.request.params.required("uri")?;
+        if let Some(route) = routed.merged.route(ListKind::Resources, &uri) {
+            return self.forward(routed, route, "uri", &uri).await;
         }
-        if let Some(route) = self.by_template(asked.merged, &uri) {
-            return self.forward(asked, &route, "uri", &uri).await;
+        if let Some(route) = self.by_template(routed.merged, &uri) {
+            return self.forward(routed, &route, "uri", &uri).await;
         }
         // An unlisted one from a result. Another provider may have URIs that begin like this.
         if let Some(route) = self.by_prefix(&uri) {
-            match self.forward(asked, &route, "uri", &uri).await {
-                Err(fault) if is_not_found(&fault) => {}
-                answer => return answer,
+            match self.forward(routed, &route, "uri", &uri).await {
+                Err(error) if is_not_found(&error) => {}
+                response => return response,
             }
         }
-        let offers = |provider: &usize| asked.merged.offers[*provider].0.get("resources").is_some();
-        let offering: Vec<usize> = (0..asked.merged.offers.len()).filter(offers).collect();
-        let mut asks: Vec<Served<'_>> = Vec::new();
+        let capabilities =
+            |provider: &usize| routed.merged.capabilities[*provider].0.get("resources").is_some();
+        let offering: Vec<usize> = (0..routed.merged.capabilities.len()).filter(capabilities).collect();
+        let mut calls: Vec<Served<'_>> = Vec::new();
         for provider in offering {
-            asks.push(Box::pin(self.unlisted(asked, provider, &uri)));
+            calls.push(Box::pin(self.unlisted(routed, provider, &uri)));
         }
         // A read goes to all at the same time, so that one that hangs delays no other. A subscription goes to
         // one after the other, because it must not remain at the wrong provider.
-        let at_once = if asked.request.method == Method::ResourcesRead { READS_AT_ONCE } else { 1 };
-        let mut answers = futures_util::stream::iter(asks).buffer_unordered(at_once);
+        let at_once = if routed.request.method == Method::ResourcesRead { READS_AT_ONCE } else { 1 };
+        let mut responses = futures_util::stream::iter(calls).buffer_unordered(at_once);
         let mut failure = None;
-        while let Some(answer) = answers.next().await {
-            match answer {
-                Err(fault) if is_not_found(&fault) => {}
-                Err(fault) => failure = failure.or(Some(fault)),
-                answer => return answer,
+        while let Some(response) = responses.next().await {
+            match response {
+                Err(error) if is_not_found(&error) => {}
+                Err(error) => failure = failure.or(Some(error)),
+                response => return response,
             }
         }
-        Err(failure.unwrap_or_else(|| RpcError::resource_not_found(asked.caller.era(), &uri)))
+        Err(failure.unwrap_or_else(|| RpcError::resource_not_found(routed.caller.era(), &uri)))
     }
 
-    async fn unlisted(&self, asked: &RoutedRequest<'_>, provider: usize, uri: &str) -> CallResult {
-        self.forward(asked, &Route::unlisted(provider, uri), "uri", uri).await
+    async fn unlisted(&self, routed: &RoutedRequest<'_>, provider: usize, uri: &str) -> CallResult {
+        self.forward(routed, &Route::unlisted(provider, uri), "uri", uri).await
     }
 
     /// The provider whose prefix `uri` has.
     fn by_prefix(&self, uri: &str) -> Option<Route> {
-        self.providers.iter().enumerate().find_map(|(place, provider)| {
-            let own = uri.strip_prefix(&shown_uri(provider.prefix()?, ""))?;
-            Some(Route::unlisted(place, own))
+        self.providers.iter().enumerate().find_map(|(index, provider)| {
+            let upstream_name = uri.strip_prefix(&exposed_uri(provider.prefix()?, ""))?;
+            Some(Route::unlisted(index, upstream_name))
         })
     }
 
@@ -111,13 +113,13 @@ impl Routes {
         let (_, template, route) = fits.max_by_key(|(start, template, _)| (*start, (*template).clone()))?;
         let prefix = self.providers[route.provider].prefix();
         let prefix = prefix.map(|prefix| prefixed(ListKind::Templates, prefix, "")).unwrap_or_default();
-        let is_prefixed = **template != *route.own && uri.starts_with(&prefix);
-        let own = if is_prefixed { &uri[prefix.len()..] } else { uri };
-        Some(Route::unlisted(route.provider, own))
+        let is_prefixed = **template != *route.upstream_name && uri.starts_with(&prefix);
+        let upstream_name = if is_prefixed { &uri[prefix.len()..] } else { uri };
+        Some(Route::unlisted(route.provider, upstream_name))
     }
 
-    pub(super) async fn resolve_reference(&self, asked: &RoutedRequest<'_>) -> CallResult {
-        let reference = asked.request.params.object("ref");
+    pub(super) async fn resolve_reference(&self, routed: &RoutedRequest<'_>) -> CallResult {
+        let reference = routed.request.params.object("ref");
         let reference =
             reference.ok_or_else(|| RpcError::invalid_params("params.ref is missing or not an object"))?;
         let (kind, member) = match reference.text("type").as_deref() {
@@ -127,18 +129,18 @@ impl Routes {
         };
         let name = reference.required(member)?;
         let route =
-            asked.merged.route(kind, &name).or_else(|| asked.merged.route(ListKind::Resources, &name));
+            routed.merged.route(kind, &name).or_else(|| routed.merged.route(ListKind::Resources, &name));
         let Some(route) = route else {
             return Err(RpcError::invalid_params(format!("params.ref names an unknown {member} {name:?}")));
         };
-        let mut own = reference.clone();
-        own.set(member, raw(&*route.own));
-        let mut request = asked.request.clone();
-        request.params.set("ref", own.to_raw());
-        self.ask(asked, route.provider, &request).await
+        let mut upstream_name = reference.clone();
+        upstream_name.set(member, raw(&*route.upstream_name));
+        let mut request = routed.request.clone();
+        request.params.set("ref", upstream_name.to_raw());
+        self.call(routed, route.provider, &request).await
     }
 }
 
-fn is_not_found(fault: &RpcError) -> bool {
-    [code::RESOURCE_NOT_FOUND_LEGACY, code::INVALID_PARAMS, code::METHOD_NOT_FOUND].contains(&fault.code)
+fn is_not_found(error: &RpcError) -> bool {
+    [code::RESOURCE_NOT_FOUND_LEGACY, code::INVALID_PARAMS, code::METHOD_NOT_FOUND].contains(&error.code)
 }

@@ -13,7 +13,7 @@ use super::dispatch::{Routes, Shared};
 use super::task_key::TaskKey;
 use super::task_memory::TaskMemory;
 use crate::mcp::{Catalog, Era, Event, ListKind, Provider};
-use crate::telemetry::metrics::Register;
+use crate::telemetry::metrics::Registry;
 
 /// Events of all providers that may wait for the slowest reader. A reader that lags must assume that anything
 /// may have changed.
@@ -33,18 +33,18 @@ pub struct Router {
 impl Router {
     /// Starts the tasks that follow `providers`; they end with `stop`. Of equal names, clients see that of
     /// the first. `task_key` seals the ids of tasks. Lists, and calls of unknown names, wait for the first
-    /// starts of the providers, at most `start_wait` from now. `figures` get the times of tools.
+    /// starts of the providers, at most `start_wait` from now. `metrics` get the times of tools.
     #[must_use]
     pub fn start(
         providers: Vec<Arc<dyn Provider>>,
         start_wait: Duration,
         task_key: TaskKey,
-        figures: Arc<Register>,
+        metrics: Arc<Registry>,
         stop: &CancellationToken,
     ) -> Arc<Router> {
         let (events, _) = broadcast::channel(EVENTS_KEPT);
         let tasks = Arc::new(TaskMemory::new(task_key));
-        let shared = Shared { tasks, figures };
+        let shared = Shared { tasks, metrics };
         let first = Routes::start(providers, start_wait, &shared, &events, stop.child_token());
         let routes = watch::Sender::new(first);
         let [legacy, modern] = [Era::Legacy, Era::Modern].map(|era| {

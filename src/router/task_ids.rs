@@ -7,7 +7,7 @@ use crate::mcp::{Method, RELATED_TASK, RawObject, is_new_task, may_name_task, ra
 
 /// Relation of a message to a task.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Says {
+pub(super) enum TaskIdRole {
     /// It may be a new one: the result of a call.
     MayCreate,
     /// It is one: results of `tasks/get`, `tasks/cancel`, `tasks/update`, an entry of a list, a notification.
@@ -16,40 +16,40 @@ pub(super) enum Says {
     CameOf,
 }
 
-impl Says {
+impl TaskIdRole {
     /// Relation of results of `method` to a task.
-    pub(super) fn in_result_of(method: &Method) -> Says {
+    pub(super) fn in_result_of(method: &Method) -> TaskIdRole {
         match method {
-            Method::TasksResult => Says::CameOf,
-            method if method.is_about_task() => Says::IsTask,
-            _ => Says::MayCreate,
+            Method::TasksResult => TaskIdRole::CameOf,
+            method if method.is_about_task() => TaskIdRole::IsTask,
+            _ => TaskIdRole::MayCreate,
         }
     }
 
-    /// Replaces each task id in `message` by the result of `show`.
-    pub(super) fn show(self, message: &mut RawObject, show: &dyn Fn(&str) -> String) {
+    /// Replaces each task id in `message` by the result of `expose`.
+    pub(super) fn expose(self, message: &mut RawObject, expose: &dyn Fn(&str) -> String) {
         let is_task = match self {
-            Says::IsTask => true,
-            Says::MayCreate => is_new_task(message),
-            Says::CameOf => false,
+            TaskIdRole::IsTask => true,
+            TaskIdRole::MayCreate => is_new_task(message),
+            TaskIdRole::CameOf => false,
         };
         if is_task {
-            replace(message, show);
-            within(message, "result", &|result| related(result, show));
-        } else if self == Says::MayCreate {
-            within(message, "task", &|task| replace(task, show));
+            replace(message, expose);
+            within(message, "result", &|result| related(result, expose));
+        } else if self == TaskIdRole::MayCreate {
+            within(message, "task", &|task| replace(task, expose));
         }
-        related(message, show);
+        related(message, expose);
     }
 }
 
-fn related(message: &mut RawObject, show: &dyn Fn(&str) -> String) {
-    within(message, "_meta", &|meta| within(meta, RELATED_TASK, &|task| replace(task, show)));
+fn related(message: &mut RawObject, expose: &dyn Fn(&str) -> String) {
+    within(message, "_meta", &|meta| within(meta, RELATED_TASK, &|task| replace(task, expose)));
 }
 
-fn replace(task: &mut RawObject, show: &dyn Fn(&str) -> String) {
-    if let Some(own) = task.text("taskId") {
-        task.set("taskId", raw(&show(&own)));
+fn replace(task: &mut RawObject, expose: &dyn Fn(&str) -> String) {
+    if let Some(upstream_id) = task.text("taskId") {
+        task.set("taskId", raw(&expose(&upstream_id)));
     }
 }
 
@@ -65,9 +65,10 @@ fn within(message: &mut RawObject, key: &str, change: &dyn Fn(&mut RawObject)) {
 mod tests {
     use super::*;
 
-    fn shown(method: &str, json: &str) -> String {
+    fn expose(method: &str, json: &str) -> String {
         let mut members = RawObject::parse(json).unwrap();
-        Says::in_result_of(&method.into()).show(&mut members, &|own| format!("sealed {own}"));
+        TaskIdRole::in_result_of(&method.into())
+            .expose(&mut members, &|upstream_id| format!("sealed {upstream_id}"));
         members.to_raw().get().to_owned()
     }
 
@@ -89,7 +90,7 @@ mod tests {
                 r#"{"_meta":{"x":1.0,"io.modelcontextprotocol/related-task":{"taskId":"a"}},"content":[]}"#,
             ),
         ] {
-            assert_eq!(shown(method, json), json.replace(r#""taskId":"a""#, r#""taskId":"sealed a""#));
+            assert_eq!(expose(method, json), json.replace(r#""taskId":"a""#, r#""taskId":"sealed a""#));
         }
         for (method, json) in [
             ("tools/call", r#"{"taskId":"mine","content":[],"structuredContent":{"taskId":"mine"}}"#),
@@ -97,7 +98,7 @@ mod tests {
             ("tools/call", r#"{"task":"taskId","_meta":["taskId"]}"#),
             ("tasks/get", r#"{"taskId":123456789012345678901234567890}"#),
         ] {
-            assert_eq!(shown(method, json), json);
+            assert_eq!(expose(method, json), json);
         }
     }
 }

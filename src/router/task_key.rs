@@ -61,10 +61,10 @@ impl TaskKey {
         id.starts_with(Purpose::Task.word())
     }
 
-    /// Seals `own` of `provider` for `owner`, in characters that a header may have.
-    pub(super) fn seal(&self, purpose: Purpose, owner: &Owner, provider: &str, own: &str) -> String {
+    /// Seals `upstream_id` of `provider` for `owner`, in characters that a header may have.
+    pub(super) fn seal(&self, purpose: Purpose, owner: &Owner, provider: &str, upstream_id: &str) -> String {
         // Names of providers have no NUL.
-        let mut body = [provider.as_bytes(), b"\0", own.as_bytes()].concat();
+        let mut body = [provider.as_bytes(), b"\0", upstream_id.as_bytes()].concat();
         let bound = bound(purpose, owner);
         let nonce = self.nonce_of(&bound, &body);
         let once = Nonce::assume_unique_for_key(nonce);
@@ -81,8 +81,8 @@ impl TaskKey {
         let nonce = Nonce::try_assume_unique_for_key(nonce).ok()?;
         let mut body = body.to_vec();
         let open = self.seal.open_in_place(nonce, Aad::from(bound(purpose, owner)), &mut body).ok()?;
-        let (provider, own) = str::from_utf8(open).ok()?.split_once('\0')?;
-        Some((provider.to_owned(), own.to_owned()))
+        let (provider, upstream_id) = str::from_utf8(open).ok()?.split_once('\0')?;
+        Some((provider.to_owned(), upstream_id.to_owned()))
     }
 
     fn nonce_of(&self, bound: &[u8], body: &[u8]) -> [u8; NONCE_LEN] {
@@ -157,9 +157,9 @@ mod tests {
     #[test]
     fn an_id_with_any_text_is_returned_unchanged() {
         let owner = Owner::session("a");
-        for own in ["", "\0", "ut1.AAAA", "ü\n{}", &"x".repeat(100_000)] {
-            let id = key().seal(Purpose::Task, &owner, "up", own);
-            assert_eq!(key().open(Purpose::Task, &owner, &id).unwrap().1, own);
+        for upstream_id in ["", "\0", "ut1.AAAA", "ü\n{}", &"x".repeat(100_000)] {
+            let id = key().seal(Purpose::Task, &owner, "up", upstream_id);
+            assert_eq!(key().open(Purpose::Task, &owner, &id).unwrap().1, upstream_id);
         }
     }
 }

@@ -15,7 +15,7 @@ use crate::mcp::{
     Served, ServerCapabilities, SessionPort, TaskName, parse, raw,
 };
 
-const OFFERS: &str = r#"{"tasks":{},"extensions":{"io.modelcontextprotocol/tasks":{}}}"#;
+const CAPABILITIES: &str = r#"{"tasks":{},"extensions":{"io.modelcontextprotocol/tasks":{}}}"#;
 const RELATED: &str = "io.modelcontextprotocol/related-task";
 
 /// Creates a task with the name that its tool receives, and lists all tasks to any client, two on a page.
@@ -73,8 +73,9 @@ impl Provider for Worker {
     }
     fn catalog(&self, _: Era) -> watch::Receiver<Arc<Catalog>> {
         let tool = Item::read(ListKind::Tools, &raw(&json!({"name": self.tool}))).unwrap();
-        let offers = ServerCapabilities(RawObject::parse(OFFERS).unwrap());
-        let catalog = Catalog { offers, tools: List { version: 1, items: vec![tool] }, ..Catalog::default() };
+        let capabilities = ServerCapabilities(RawObject::parse(CAPABILITIES).unwrap());
+        let catalog =
+            Catalog { capabilities, tools: List { version: 1, items: vec![tool] }, ..Catalog::default() };
         watch::channel(Arc::new(catalog)).1
     }
     fn events(&self) -> broadcast::Receiver<Event> {
@@ -133,21 +134,21 @@ fn session(key: &'static str) -> Caller {
     Caller { version: LEGACY_LATEST, session: Some(Arc::new(Session(key))), ..modern(ANONYMOUS) }
 }
 
-async fn ask(router: &Router, caller: &Caller, method: &str, params: Value) -> Result<Value, RpcError> {
+async fn call(router: &Router, caller: &Caller, method: &str, params: Value) -> Result<Value, RpcError> {
     let text = json!({"jsonrpc": "2.0", "id": 1, "method": method, "params": params}).to_string();
     let Ok(Message::Request(request)) = parse(text.to_owned()) else { panic!("no request: {text}") };
     let (responder, _frames) = Responder::new(None, CancellationToken::new());
-    let answer = router.routes().serve(&request, caller, &responder).await;
-    answer.map(|result| serde_json::from_str(result.get()).unwrap())
+    let response = router.routes().serve(&request, caller, &responder).await;
+    response.map(|result| serde_json::from_str(result.get()).unwrap())
 }
 
 async fn code(router: &Router, caller: &Caller, method: &str, id: &str) -> i64 {
-    ask(router, caller, method, json!({ "taskId": id })).await.unwrap_err().code
+    call(router, caller, method, json!({ "taskId": id })).await.unwrap_err().code
 }
 
 async fn create(router: &Router, caller: &Caller, tool: &str, id: &str) -> String {
     let params = json!({"name": tool, "arguments": {"id": id}});
-    let result = ask(router, caller, "tools/call", params).await.unwrap();
+    let result = call(router, caller, "tools/call", params).await.unwrap();
     let task = if caller.era() == Era::Legacy { &result["task"] } else { &result };
     task["taskId"].as_str().unwrap().to_owned()
 }
@@ -156,7 +157,7 @@ async fn create(router: &Router, caller: &Caller, tool: &str, id: &str) -> Strin
 async fn listed(router: &Router, caller: &Caller) -> (Vec<String>, usize) {
     let (mut ids, mut params, mut pages) = (Vec::new(), json!({}), 0);
     loop {
-        let page = ask(router, caller, "tasks/list", params).await.unwrap();
+        let page = call(router, caller, "tasks/list", params).await.unwrap();
         let tasks = page["tasks"].as_array().unwrap();
         ids.extend(tasks.iter().map(|task| task["taskId"].as_str().unwrap().to_owned()));
         pages += 1;
@@ -183,24 +184,24 @@ async fn only_its_owner_can_read_or_cancel_a_task() {
         let mut texts = Vec::new();
         for method in ["tasks/get", "tasks/result", "tasks/cancel", "tasks/update"] {
             for router in [&one, &two] {
-                let fault = ask(router, other, method, json!({"taskId": id})).await.unwrap_err();
-                assert_eq!(fault.code, -32602, "{method} of case {n}");
-                texts.push(fault.message);
+                let error = call(router, other, method, json!({"taskId": id})).await.unwrap_err();
+                assert_eq!(error.code, -32602, "{method} of case {n}");
+                texts.push(error.message);
             }
         }
         let other_digit = if id.as_bytes()[20] == b'A' { 'B' } else { 'A' };
         let forged = format!("{}{other_digit}{}", &id[..20], &id[21..]);
-        let fault = ask(&one, owner, "tasks/get", json!({"taskId": forged})).await.unwrap_err();
-        texts.push(fault.message.replace(&forged, &id));
+        let error = call(&one, owner, "tasks/get", json!({"taskId": forged})).await.unwrap_err();
+        texts.push(error.message.replace(&forged, &id));
         assert!(texts.iter().all(|text| *text == format!("unknown task {id:?}")), "{texts:?}");
         assert_eq!(up.tasks.lock().unwrap()[&format!("task-{n}")], "working");
         for router in [&two, &one] {
-            let task = ask(router, owner, "tasks/get", json!({"taskId": id})).await.unwrap();
+            let task = call(router, owner, "tasks/get", json!({"taskId": id})).await.unwrap();
             assert_eq!((&task["taskId"], &task["status"]), (&json!(id), &json!("working")));
         }
-        let result = ask(&two, owner, "tasks/result", json!({"taskId": id})).await.unwrap();
+        let result = call(&two, owner, "tasks/result", json!({"taskId": id})).await.unwrap();
         assert_eq!(result["_meta"][RELATED]["taskId"], id);
-        ask(&two, owner, "tasks/cancel", json!({"taskId": id})).await.unwrap();
+        call(&two, owner, "tasks/cancel", json!({"taskId": id})).await.unwrap();
         assert_eq!(up.tasks.lock().unwrap()[&format!("task-{n}")], "cancelled");
     }
 }
@@ -217,7 +218,7 @@ async fn an_upstreams_own_id_reaches_no_upstream_and_one_that_looks_sealed_is_se
     let again = create(&router, &a, "work", &foreign).await;
     assert_ne!(again, foreign);
     assert_eq!(code(&router, &a, "tasks/get", &foreign).await, -32602);
-    let task = ask(&router, &a, "tasks/get", json!({"taskId": again})).await.unwrap();
+    let task = call(&router, &a, "tasks/get", json!({"taskId": again})).await.unwrap();
     assert_eq!(task["taskId"], again);
 }
 
@@ -242,10 +243,10 @@ async fn a_list_shows_what_its_owner_created_over_all_providers_and_pages() {
     mine.sort();
     assert_eq!(ids, mine);
     assert_eq!(listed(&router, &bob).await.0, [bobs]);
-    let page = ask(&router, &one, "tasks/list", json!({})).await.unwrap();
+    let page = call(&router, &one, "tasks/list", json!({})).await.unwrap();
     assert_eq!(page["x"], "a", "unknown members stay");
     let stolen = json!({ "cursor": page["nextCursor"] });
-    assert_eq!(ask(&router, &two, "tasks/list", stolen).await.unwrap_err().code, -32602);
+    assert_eq!(call(&router, &two, "tasks/list", stolen).await.unwrap_err().code, -32602);
     router.routes().session_ended("1");
     assert!(listed(&router, &one).await.0.is_empty());
 }
@@ -253,11 +254,11 @@ async fn a_list_shows_what_its_owner_created_over_all_providers_and_pages() {
 #[tokio::test]
 async fn a_client_without_an_identity_has_no_list() {
     let (router, _stop) = node(&[worker("up", "work")]);
-    let fault = ask(&router, &modern(ANONYMOUS), "tasks/list", json!({})).await.unwrap_err();
-    assert_eq!(fault.code, -32601, "2026-07-28 has no such method");
-    assert!(fault.message.contains("session or credentials"), "{fault}");
+    let error = call(&router, &modern(ANONYMOUS), "tasks/list", json!({})).await.unwrap_err();
+    assert_eq!(error.code, -32601, "2026-07-28 has no such method");
+    assert!(error.message.contains("session or credentials"), "{error}");
     let legacy = Caller { session: None, ..session("a") };
-    assert_eq!(ask(&router, &legacy, "tasks/list", json!({})).await.unwrap_err().code, -32602);
+    assert_eq!(call(&router, &legacy, "tasks/list", json!({})).await.unwrap_err().code, -32602);
 }
 
 #[tokio::test]
@@ -266,7 +267,7 @@ async fn an_id_leads_to_the_upstream_that_made_it() {
     let a = session("a");
     for from in ["one", "two"] {
         let id = create(&router, &a, &format!("work_{from}"), "same").await;
-        assert_eq!(ask(&router, &a, "tasks/get", json!({"taskId": id})).await.unwrap()["from"], from);
+        assert_eq!(call(&router, &a, "tasks/get", json!({"taskId": id})).await.unwrap()["from"], from);
     }
     assert_eq!(code(&router, &a, "tasks/get", "none").await, -32602);
     assert_eq!(code(&router, &a, "tasks/none", "none").await, -32601);
@@ -285,8 +286,10 @@ async fn a_listener_is_notified_of_its_own_tasks_with_their_sealed_ids() {
     assert_eq!(router.routes().task(&alice, "t"), None, "it is not sealed");
     let mut events = router.events();
     let params = raw(&json!({"taskId": "t", "kept": 1.5, "result": {"_meta": {RELATED: {"taskId": "t"}}}}));
-    let own = TaskName { upstream: "up".into(), own: "t".into() };
-    up.events.send(Event::TaskChanged { task: own, method: "notifications/tasks".into(), params }).unwrap();
+    let upstream_id = TaskName { upstream: "up".into(), upstream_id: "t".into() };
+    up.events
+        .send(Event::TaskChanged { task: upstream_id, method: "notifications/tasks".into(), params })
+        .unwrap();
     let Event::TaskChanged { task: heard, params, .. } = events.recv().await.unwrap() else {
         panic!("another")
     };

@@ -7,7 +7,7 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 
 use tokio::sync::Notify;
 
-/// Above this part of the budget, sessions are ended to free memory.
+/// Above this fraction of the budget, sessions are ended to free memory.
 const HIGH: (usize, usize) = (15, 16);
 /// Down to this part.
 const LOW: (usize, usize) = (14, 16);

@@ -70,7 +70,7 @@ pub(super) struct StreamLog {
     pub(super) finished: bool,
     /// The request whose result ends it.
     pub(super) request: Option<Id>,
-    /// The connection of the request broke before its answer. The hash of the request: it may come again.
+    /// The connection of the request broke before its response. The hash of the request: it may come again.
     pub(super) broken: Option<u64>,
     /// The result was dropped after a reader took it. It may still be lost on its way.
     is_result_dropped: bool,
@@ -164,9 +164,9 @@ impl StreamLog {
         Some(size)
     }
 
-    /// The answer for a client that has everything up to the event `after` and comes back for a result that
+    /// The response for a client that has everything up to the event `after` and comes back for a result that
     /// was dropped.
-    pub(super) fn answer_for_dropped(&mut self, after: u64) -> Option<LoggedEvent> {
+    pub(super) fn response_for_dropped(&mut self, after: u64) -> Option<LoggedEvent> {
         let request = self.request.as_ref().filter(|_| self.is_result_dropped && after < self.last)?;
         self.is_result_dropped = false;
         let text = "the result of this request is no longer kept, because it is too large or too old \

@@ -4,7 +4,7 @@
 //! end frees everything.
 
 mod account;
-mod holders;
+mod eviction;
 mod id;
 mod level;
 mod log;
@@ -15,7 +15,7 @@ mod session;
 mod streams;
 mod table;
 
-pub use holders::Shortage;
+pub use eviction::Shortage;
 pub use id::{ID_LENGTH_MAX, mint};
 pub use level::passes;
 pub use log::{EventId, LoggedEvent};

@@ -41,7 +41,7 @@ pub struct SessionParams {
     pub principal: Arc<str>,
     /// The revision agreed on.
     pub version: Version,
-    /// Questions that the client takes.
+    /// Server requests that the client takes.
     pub capabilities: Arc<ClientCapabilities>,
     /// `clientInfo`, raw.
     pub client_info: Option<RawJson>,
@@ -52,7 +52,7 @@ pub struct SessionParams {
 }
 
 /// Position of a session among those of its address.
-pub(super) struct PlaceInQueue {
+pub(super) struct QueuePosition {
     /// Last use as recorded in the queue; changed only together with the queue.
     pub(super) queued_ms: AtomicU64,
     pub(super) number: u64,
@@ -62,7 +62,7 @@ pub(super) struct PlaceInQueue {
 pub struct Session {
     id: Arc<str>,
     params: SessionParams,
-    asks: Arc<ServerRequests>,
+    server_requests: Arc<ServerRequests>,
     ended: CancellationToken,
     used_ms: AtomicU64,
     /// Its client sent a message after `initialize`.
@@ -73,7 +73,7 @@ pub struct Session {
     levels: Arc<LevelCounts>,
     config: Arc<ServiceConfig>,
     account: Account,
-    pub(super) place: PlaceInQueue,
+    pub(super) position: QueuePosition,
 }
 
 struct State {
@@ -85,7 +85,7 @@ struct State {
 }
 
 impl State {
-    /// Whether a client reads from the session or waits for an answer.
+    /// Whether a client reads from the session or waits for a response.
     fn is_busy(&self) -> bool {
         self.streams.is_read() || !self.running.is_empty()
     }
@@ -104,7 +104,7 @@ impl Session {
         (tasks, levels): (TaskTracker, Arc<LevelCounts>),
         (now_ms, number): (u64, u64),
     ) -> Session {
-        let asks = ServerRequests::new(&format!("{}-", id.split('.').next().unwrap_or_default()));
+        let server_requests = ServerRequests::new(&format!("{}-", id.split('.').next().unwrap_or_default()));
         let state = State {
             log_level: None,
             subscriptions: BTreeMap::new(),
@@ -115,7 +115,7 @@ impl Session {
         Session {
             id,
             params,
-            asks: Arc::new(asks),
+            server_requests: Arc::new(server_requests),
             ended: CancellationToken::new(),
             used_ms: AtomicU64::new(now_ms),
             is_used: AtomicBool::new(false),
@@ -125,7 +125,7 @@ impl Session {
             levels,
             config,
             account,
-            place: PlaceInQueue { queued_ms: AtomicU64::new(now_ms), number },
+            position: QueuePosition { queued_ms: AtomicU64::new(now_ms), number },
         }
     }
 
@@ -141,10 +141,10 @@ impl Session {
         &self.params
     }
 
-    /// The questions to its client that are open.
+    /// The server requests to its client that are open.
     #[must_use]
-    pub fn asks(&self) -> &Arc<ServerRequests> {
-        &self.asks
+    pub fn server_requests(&self) -> &Arc<ServerRequests> {
+        &self.server_requests
     }
 
     /// Notes that its client was here.
@@ -201,10 +201,10 @@ impl Session {
         Reader::new(self.clone(), stream, number, 0)
     }
 
-    /// Opens a stream for the answer to `request`, whose connection broke. [`Session::answer_again`] finds it
-    /// by `hash`, that of the request's content.
+    /// Opens a stream for the response to `request`, whose connection broke. [`Session::replay_response`]
+    /// finds it by `hash`, that of the request's content.
     #[must_use]
-    pub fn keep_answer(&self, request: Id, hash: u64) -> u64 {
+    pub fn keep_response(&self, request: Id, hash: u64) -> u64 {
         let mut state = self.state.lock();
         let (stream, reader) = state.streams.open(request);
         state.streams.detach(stream, reader);
@@ -212,9 +212,9 @@ impl Session {
         stream
     }
 
-    /// The answer to a request that was sent before, on a connection that broke. So it does not run twice.
+    /// The response to a request that was sent before, on a connection that broke. So it does not run twice.
     #[must_use]
-    pub fn answer_again(self: &Arc<Self>, request: &Id, hash: impl Fn() -> u64) -> Option<Reader> {
+    pub fn replay_response(self: &Arc<Self>, request: &Id, hash: impl Fn() -> u64) -> Option<Reader> {
         let mut state = self.state.lock();
         let stream = state.streams.broken(request, hash)?;
         let (number, start) = state.streams.attach(stream, Some(0))?;
@@ -281,7 +281,7 @@ impl Session {
     pub fn hold(&self, uri: &str, held: Held) {
         let mut state = self.state.lock();
         let before = match state.subscriptions.get_mut(uri) {
-            Some(place) => place.replace(held),
+            Some(position) => position.replace(held),
             None => Some(held),
         };
         // Not under the lock: the provider has locks of its own.
@@ -383,8 +383,8 @@ impl SessionPort for Session {
         self.levels.least()
     }
 
-    fn asks(&self) -> Option<Arc<ServerRequests>> {
-        Some(self.asks.clone())
+    fn server_requests(&self) -> Option<Arc<ServerRequests>> {
+        Some(self.server_requests.clone())
     }
 
     fn subscribes(&self, uri: &str) -> bool {

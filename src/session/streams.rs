@@ -57,16 +57,16 @@ impl Streams {
         }
         let log = self.log(stream)?;
         let start = log.attach(reader, after);
-        if let Some(answer) = log.answer_for_dropped(start) {
-            let size = log.push(answer);
+        if let Some(response) = log.response_for_dropped(start) {
+            let size = log.push(response);
             self.bytes += size;
             self.account.charge(size);
         }
         Some((reader, start))
     }
 
-    /// The stream with the answer to `request`, whose connection broke, if the client sends the same request
-    /// again. `hash`: of its content.
+    /// The stream with the response to `request`, whose connection broke, if the client sends the same
+    /// request again. `hash`: of its content.
     pub(super) fn broken(&self, request: &Id, hash: impl Fn() -> u64) -> Option<u64> {
         let is_same = |log: &&StreamLog| {
             log.request.as_ref() == Some(request)
@@ -76,7 +76,7 @@ impl Streams {
         self.logs.iter().find(is_same).map(|log| log.stream)
     }
 
-    /// Keeps the answer on `stream` for a client that sends the request again.
+    /// Keeps the response on `stream` for a client that sends the request again.
     pub(super) fn note_broken(&mut self, stream: u64, hash: u64) {
         if let Some(log) = self.log(stream) {
             log.broken = Some(hash);
@@ -288,8 +288,8 @@ mod tests {
         let (reader, _) = streams.attach(stream, Some(1)).unwrap();
         taken.clear();
         streams.take(stream, reader, &mut taken);
-        let (3, LoggedEvent::Message(answer)) = &taken[0] else { panic!("{taken:?}") };
-        let text = std::str::from_utf8(answer).unwrap();
+        let (3, LoggedEvent::Message(response)) = &taken[0] else { panic!("{taken:?}") };
+        let text = std::str::from_utf8(response).unwrap();
         assert!(text.contains(r#""id":7"#) && text.contains("no longer kept"), "{text}");
     }
 

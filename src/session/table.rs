@@ -9,7 +9,7 @@ use parking_lot::Mutex;
 use tokio_util::task::TaskTracker;
 
 use super::account::{Account, Budget};
-use super::holders::{Holders, Shortage};
+use super::eviction::{Holders, Shortage};
 use super::id::{ID_LENGTH_MAX, mint};
 use super::level::LevelCounts;
 use super::session::{Session, SessionParams};
@@ -63,7 +63,7 @@ impl Sessions {
     ///
     /// # Errors
     /// [`Refusal::SessionsFull`], [`Refusal::SessionBytesFull`] or [`Refusal::PrincipalSessionsFull`]. For
-    /// the first two, [`Sessions::first_to_go`] names the session to end.
+    /// the first two, [`Sessions::next_to_evict`] names the session to end.
     pub fn open(&self, params: SessionParams, now_ms: u64) -> Result<Arc<Session>, Refusal> {
         let session = {
             let (mut counts, limits) = (self.counts.lock(), &self.config.session);
@@ -95,8 +95,8 @@ impl Sessions {
     /// The session to end if slots or memory run out: of the address with the highest use, the one that has
     /// been idle longest. `None` if no session of that address is idle.
     #[must_use]
-    pub fn first_to_go(&self, shortage: Shortage, now_ms: u64) -> Option<Arc<Session>> {
-        self.counts.lock().holders.first_to_go(shortage, now_ms)
+    pub fn next_to_evict(&self, shortage: Shortage, now_ms: u64) -> Option<Arc<Session>> {
+        self.counts.lock().holders.next_to_evict(shortage, now_ms)
     }
 
     /// Whether sessions may keep more bytes than they do.

@@ -1,4 +1,4 @@
-//! The way to an OpenTelemetry collector: OTLP over HTTP.
+//! The client of an OpenTelemetry collector: OTLP over HTTP.
 //!
 //! The SDK collects spans in a bounded queue and sends them from a thread of its own, so a slow collector
 //! never delays a call.
@@ -25,9 +25,9 @@ use super::contact::CollectorContact;
 use super::otlp_metrics::{self, Times};
 use super::signal::{Signal, SignalClient, variable};
 use super::spans::Sampling;
-use crate::telemetry::metrics::Register;
+use crate::telemetry::metrics::Registry;
 
-/// Interval at which the node looks whether the collector is well, and the first pause after it was not.
+/// Interval at which the node looks whether the collector is well, and the first backoff after it was not.
 const LOOK_EVERY: (Duration, Duration) = (Duration::from_secs(60), Duration::from_secs(1));
 /// Spans that wait for the collector, if OTEL_BSP_MAX_QUEUE_SIZE has no other number.
 const WAITING_MAX: usize = 2048;
@@ -39,16 +39,16 @@ pub struct CollectorOptions {
     pub endpoint: String,
     /// The configuration names it, so variables for one signal do not count.
     pub is_fixed: bool,
-    /// Trusted authorities for `https://`.
+    /// Trusted CAs for `https://`.
     pub tls: rustls::ClientConfig,
-    /// Part of the requests that are traced if their client has not decided, from 0 to 1.
+    /// Fraction of the requests that are traced if their client has not decided, from 0 to 1.
     pub sample_ratio: f64,
-    /// The most requests that are traced in a second.
+    /// The most requests that are traced per second.
     pub spans_per_second_max: NonZeroU32,
     /// Name of this node among all: `service.instance.id`.
     pub instance: String,
-    /// The figures of the node.
-    pub figures: Arc<Register>,
+    /// The metrics of the node.
+    pub metrics: Arc<Registry>,
 }
 
 /// Why the collector cannot be used.
@@ -56,7 +56,7 @@ pub struct CollectorOptions {
 #[error("telemetry.{0}")]
 pub struct CollectorError(pub String);
 
-/// The collector: whether it takes traces, and the way for metrics.
+/// The collector: whether it takes traces, and the client for metrics.
 #[derive(Debug)]
 pub struct Collector {
     traces: Option<(SignalClient, Arc<CollectorContact>)>,
@@ -78,7 +78,7 @@ impl Collector {
         let client = |signal: Signal| {
             let (endpoint, is_fixed) = (&options.endpoint, options.is_fixed);
             let client = || SignalClient::new(signal, endpoint, is_fixed, connections.clone(), runtime);
-            let refuse = |why| CollectorError(format!("otlp_endpoint: {why}"));
+            let refuse = |reason| CollectorError(format!("otlp_endpoint: {reason}"));
             signal.is_wanted().then(client).transpose().map_err(refuse)
         };
         let (traces, metrics) = (client(Signal::Traces)?, client(Signal::Metrics)?);
@@ -94,25 +94,25 @@ impl Collector {
         let Some(client) = traces else { return Ok((collector, Traces::default())) };
         let waiting = variable("OTEL_BSP_MAX_QUEUE_SIZE").and_then(|text| text.parse().ok());
         let contact =
-            CollectorContact::new(client.url().to_string(), waiting.unwrap_or(WAITING_MAX), options.figures);
+            CollectorContact::new(client.url().to_string(), waiting.unwrap_or(WAITING_MAX), options.metrics);
         let traces =
             Traces::new(provider(&client, &contact, &collector.resource)?, sampling, contact.clone());
         collector.traces = Some((client, contact));
         Ok((collector, traces))
     }
 
-    /// Sends all figures of the node. Both times are in milliseconds since 1970.
-    pub async fn send_metrics(&self, register: &Register, started_unix_ms: u64, now_unix_ms: u64) {
+    /// Sends all metrics of the node. Both times are in milliseconds since 1970.
+    pub async fn send_metrics(&self, registry: &Registry, started_unix_ms: u64, now_unix_ms: u64) {
         let Some(client) = &self.metrics else { return };
         let nanos = |ms: u64| ms.saturating_mul(1_000_000);
         let times = Times { start: nanos(started_unix_ms), now: nanos(now_unix_ms) };
-        let sent = client.send(otlp_metrics::encode(register, &self.resource, times)).await;
+        let sent = client.send(otlp_metrics::encode(registry, &self.resource, times)).await;
         let Err(error) = sent else { return self.is_said.store(false, Ordering::Relaxed) };
         // Those who look after the traces report a collector that is away.
         let is_news = error.is_unwanted || self.traces.is_none();
         if is_news && !self.is_said.swap(true, Ordering::Relaxed) {
-            let (endpoint, why) = (client.url().to_string(), error.why);
-            tracing::warn!(endpoint, why, "the collector does not accept metrics");
+            let (endpoint, reason) = (client.url().to_string(), error.reason);
+            tracing::warn!(endpoint, reason, "the collector does not accept metrics");
         }
     }
 

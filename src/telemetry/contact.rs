@@ -7,7 +7,7 @@ use parking_lot::Mutex;
 use tokio::sync::Notify;
 
 use super::signal::NotSent;
-use crate::telemetry::metrics::{Figure, Register};
+use crate::telemetry::metrics::{Metric, Registry};
 
 /// Reasons in `erlmcp_telemetry_dropped_total`.
 const QUEUE_FULL: &str = "queue_full";
@@ -24,7 +24,7 @@ pub(super) struct CollectorContact {
     waiting: AtomicUsize,
     waiting_max: usize,
     reported: Mutex<LastReport>,
-    figures: Arc<Register>,
+    metrics: Arc<Registry>,
     /// Spans were refused: look at once what is wrong.
     pub(super) refused: Notify,
 }
@@ -45,14 +45,14 @@ enum LastReport {
 
 impl CollectorContact {
     /// No contact yet. At most `waiting_max` spans wait.
-    pub(super) fn new(endpoint: String, waiting_max: usize, figures: Arc<Register>) -> Arc<CollectorContact> {
+    pub(super) fn new(endpoint: String, waiting_max: usize, metrics: Arc<Registry>) -> Arc<CollectorContact> {
         Arc::new(CollectorContact {
             endpoint,
             is_open: AtomicBool::new(false),
             waiting: AtomicUsize::new(0),
             waiting_max,
             reported: Mutex::default(),
-            figures,
+            metrics,
             refused: Notify::new(),
         })
     }
@@ -62,19 +62,19 @@ impl CollectorContact {
         self.is_open.load(Ordering::Relaxed)
     }
 
-    /// Reserves a place in the queue for a new span. Returns false if the queue is full.
+    /// Reserves a slot in the queue for a new span. Returns false if the queue is full.
     pub(super) fn queue(&self) -> bool {
         let has_room = self.waiting.fetch_add(1, Ordering::Relaxed) < self.waiting_max;
         if !has_room {
             self.waiting.fetch_sub(1, Ordering::Relaxed);
-            self.figures.add_to(Figure::TelemetryDropped, QUEUE_FULL, 1);
+            self.metrics.add_to(Metric::TelemetryDropped, QUEUE_FULL, 1);
         }
         has_room
     }
 
     /// Counts a request that is not traced because there were too many in this second.
     pub(super) fn too_many(&self) {
-        self.figures.add_to(Figure::TelemetryDropped, TOO_MANY, 1);
+        self.metrics.add_to(Metric::TelemetryDropped, TOO_MANY, 1);
     }
 
     /// `count` spans have left the queue; with an error they are lost.
@@ -82,8 +82,8 @@ impl CollectorContact {
         self.waiting.fetch_sub(count, Ordering::Relaxed);
         let mut reported = self.reported.lock();
         if error.is_some() {
-            self.figures.add_to(
-                Figure::TelemetryDropped,
+            self.metrics.add_to(
+                Metric::TelemetryDropped,
                 NOT_TAKEN,
                 i64::try_from(count).unwrap_or(i64::MAX),
             );
@@ -100,10 +100,10 @@ impl CollectorContact {
     }
 
     /// Notes whether the collector took an empty message. Logs a change once.
-    pub(super) fn looked(&self, answer: Result<(), NotSent>) {
-        self.is_open.store(answer.is_ok(), Ordering::Relaxed);
+    pub(super) fn looked(&self, response: Result<(), NotSent>) {
+        self.is_open.store(response.is_ok(), Ordering::Relaxed);
         let (endpoint, mut reported) = (&self.endpoint, self.reported.lock());
-        let why = match (answer, &mut *reported) {
+        let reason = match (response, &mut *reported) {
             (Ok(()), LastReport::Nothing | LastReport::Absent) => {
                 tracing::info!(endpoint, "sending traces to a collector");
                 *reported = LastReport::Well(None);
@@ -118,15 +118,15 @@ impl CollectorContact {
                 *reported = LastReport::Absent;
                 return;
             }
-            (Err(error), LastReport::Nothing | LastReport::Well(_)) => Some(error.why),
+            (Err(error), LastReport::Nothing | LastReport::Well(_)) => Some(error.reason),
             (Ok(()), LastReport::Lost { .. }) | (Err(_), LastReport::Absent | LastReport::Lost { .. }) => {
                 None
             }
         };
-        if let Some(why) = why {
+        if let Some(reason) = reason {
             tracing::warn!(
                 endpoint,
-                why,
+                reason,
                 "the collector does not accept traces; further failures are only counted"
             );
             *reported = LastReport::Lost { dropped: self.dropped() };
@@ -134,7 +134,7 @@ impl CollectorContact {
     }
 
     fn dropped(&self) -> u64 {
-        self.figures.by_label(Figure::TelemetryDropped).values().sum()
+        self.metrics.by_label(Metric::TelemetryDropped).values().sum()
     }
 }
 
@@ -143,15 +143,15 @@ mod tests {
     use super::*;
 
     fn refused(is_absent: bool) -> Result<(), NotSent> {
-        Err(NotSent { why: "503".to_owned(), is_absent, is_unwanted: false })
+        Err(NotSent { reason: "503".to_owned(), is_absent, is_unwanted: false })
     }
 
     #[test]
     fn spans_are_made_only_while_the_collector_takes_them_and_the_queue_has_room() {
-        let figures = Arc::<Register>::default();
-        let contact = CollectorContact::new("http://c".to_owned(), 2, figures.clone());
+        let metrics = Arc::<Registry>::default();
+        let contact = CollectorContact::new("http://c".to_owned(), 2, metrics.clone());
         let dropped =
-            |reason: &str| figures.by_label(Figure::TelemetryDropped).get(reason).copied().unwrap_or(0);
+            |reason: &str| metrics.by_label(Metric::TelemetryDropped).get(reason).copied().unwrap_or(0);
         assert!(!contact.is_open());
         contact.looked(refused(true));
         assert!(!contact.is_open());

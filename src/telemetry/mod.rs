@@ -1,6 +1,6 @@
 //! Logs, metrics and traces.
 //!
-//! Logs always go to standard error, so that standard output is free for answers. The default is quiet: our
+//! Logs always go to standard error, so that standard output is free for responses. The default is quiet: our
 //! own crates log at the requested level, others only warnings, and the two noisiest only errors. It takes
 //! plain values and does not depend on the configuration, so that it works before the configuration is read.
 
@@ -41,12 +41,14 @@ pub enum Lines {
 #[derive(Debug, thiserror::Error)]
 pub enum TelemetryError {
     /// Neither a level nor a list of directives.
-    #[error("\"{level}\" is not a log level: {why}; write info, debug, or target=level, separated by commas")]
+    #[error(
+        "\"{level}\" is not a log level: {reason}; write info, debug, or target=level, separated by commas"
+    )]
     Level {
         /// Text that was given.
         level: String,
         /// Reason.
-        why: String,
+        reason: String,
     },
     /// Logging was already set up.
     #[error("logging is set up already")]
@@ -79,7 +81,7 @@ pub fn check(level: &str) -> Result<(), TelemetryError> {
 }
 
 fn filter(level: &str) -> Result<EnvFilter, TelemetryError> {
-    let fail = |why: String| TelemetryError::Level { level: level.to_string(), why };
+    let fail = |reason: String| TelemetryError::Level { level: level.to_string(), reason };
     // A misspelt level would count as the name of a target, so a single word must be a level.
     let is_list = level.contains(['=', ',']);
     if !is_list && !LEVELS.iter().any(|known| known.eq_ignore_ascii_case(level)) {

@@ -1,17 +1,17 @@
-//! The figures of the node as OTLP. They are read from the register when they are sent, so they equal those
+//! The metrics of the node as OTLP. They are read from the registry when they are sent, so they equal those
 //! at `/metrics`.
 
 use opentelemetry_proto::tonic::collector::metrics::v1::ExportMetricsServiceRequest;
 use opentelemetry_proto::tonic::common::v1::{AnyValue, KeyValue, any_value};
 use opentelemetry_proto::tonic::metrics::v1::metric::Data;
 use opentelemetry_proto::tonic::metrics::v1::{
-    AggregationTemporality, Gauge, Histogram, HistogramDataPoint, Metric, NumberDataPoint, ResourceMetrics,
-    ScopeMetrics, Sum, number_data_point,
+    AggregationTemporality, Gauge, Histogram, HistogramDataPoint, Metric as OtlpMetric, NumberDataPoint,
+    ResourceMetrics, ScopeMetrics, Sum, number_data_point,
 };
 use opentelemetry_proto::tonic::resource::v1::Resource;
 use prost::Message;
 
-use crate::telemetry::metrics::{BOUNDS_US, Durations, Figure, Kind, Register, seconds};
+use crate::telemetry::metrics::{BOUNDS_US, Durations, Kind, Metric, Registry, seconds};
 
 /// Counts since the start of the node.
 const CUMULATIVE: i32 = AggregationTemporality::Cumulative as i32;
@@ -23,10 +23,10 @@ pub(super) struct Times {
     pub(super) now: u64,
 }
 
-/// A message with every figure of `register`; `resource` are the attributes of the node.
-pub(super) fn encode(register: &Register, resource: &opentelemetry_sdk::Resource, times: Times) -> Vec<u8> {
+/// A message with every metric of `registry`; `resource` are the attributes of the node.
+pub(super) fn encode(registry: &Registry, resource: &opentelemetry_sdk::Resource, times: Times) -> Vec<u8> {
     let attributes = resource.iter().map(|(key, value)| attribute(key.as_str(), &value.as_str()));
-    let metrics = Figure::ALL.iter().map(|figure| metric(register, *figure, times));
+    let metrics = Metric::ALL.iter().map(|metric| to_otlp(registry, *metric, times));
     let metrics = ResourceMetrics {
         resource: Some(Resource { attributes: attributes.collect(), ..Resource::default() }),
         scope_metrics: vec![ScopeMetrics { metrics: metrics.collect(), ..ScopeMetrics::default() }],
@@ -35,45 +35,45 @@ pub(super) fn encode(register: &Register, resource: &opentelemetry_sdk::Resource
     ExportMetricsServiceRequest { resource_metrics: vec![metrics] }.encode_to_vec()
 }
 
-fn metric(register: &Register, figure: Figure, times: Times) -> Metric {
+fn to_otlp(registry: &Registry, metric: Metric, times: Times) -> OtlpMetric {
     let labels =
-        |value: &str| figure.label().map(|label| attribute(&otel_name(label), value)).into_iter().collect();
+        |value: &str| metric.label().map(|label| attribute(&otel_name(label), value)).into_iter().collect();
     let number = |attributes, value: u64| NumberDataPoint {
         attributes,
         start_time_unix_nano: times.start,
         time_unix_nano: times.now,
-        value: Some(match figure.is_time() {
+        value: Some(match metric.is_time() {
             true => number_data_point::Value::AsDouble(seconds(value)),
             false => number_data_point::Value::AsInt(i64::try_from(value).unwrap_or(i64::MAX)),
         }),
         ..NumberDataPoint::default()
     };
-    let numbers = || match figure.label() {
-        None => vec![number(Vec::new(), register.total(figure))],
+    let numbers = || match metric.label() {
+        None => vec![number(Vec::new(), registry.total(metric))],
         Some(_) => {
-            register.by_label(figure).into_iter().map(|(of, count)| number(labels(&of), count)).collect()
+            registry.by_label(metric).into_iter().map(|(of, count)| number(labels(&of), count)).collect()
         }
     };
-    let (suffix, data) = match figure.kind() {
+    let (suffix, data) = match metric.kind() {
         Kind::Counter => {
             let sum = Sum { data_points: numbers(), aggregation_temporality: CUMULATIVE, is_monotonic: true };
             ("_total", Data::Sum(sum))
         }
         Kind::Gauge | Kind::State => ("", Data::Gauge(Gauge { data_points: numbers() })),
         Kind::Duration => {
-            let all = register.durations(figure).into_iter();
+            let all = registry.durations(metric).into_iter();
             let data_points = all.map(|(of, durations)| histogram(labels(&of), &durations, times)).collect();
             ("", Data::Histogram(Histogram { data_points, aggregation_temporality: CUMULATIVE }))
         }
     };
-    let name = format!("{}{suffix}", otel_name(figure.name()));
-    let unit = if figure.is_time() { "s" } else { "" };
-    Metric {
+    let name = format!("{}{suffix}", otel_name(metric.name()));
+    let unit = if metric.is_time() { "s" } else { "" };
+    OtlpMetric {
         name,
-        description: figure.help().to_owned(),
+        description: metric.help().to_owned(),
         unit: unit.to_owned(),
         data: Some(data),
-        ..Metric::default()
+        ..OtlpMetric::default()
     }
 }
 
@@ -110,21 +110,21 @@ mod tests {
     use super::*;
 
     #[test]
-    fn every_figure_is_sent_with_the_value_that_prometheus_gets() {
-        let register = Register::default();
-        register.add(Figure::MessagesReceived, 7);
-        register.add_to(Figure::MessagesRefused, "too_fast", 2);
-        register.set(Figure::CpuTime, 1_500_000);
-        let calls = register.histogram(Figure::RequestDuration, "tools/call");
+    fn every_metric_is_sent_with_the_value_that_prometheus_gets() {
+        let registry = Registry::default();
+        registry.add(Metric::MessagesReceived, 7);
+        registry.add_to(Metric::MessagesRefused, "too_fast", 2);
+        registry.set(Metric::CpuTime, 1_500_000);
+        let calls = registry.histogram(Metric::RequestDuration, "tools/call");
         [2_500, 2_501, 400_000_000].iter().for_each(|micros| calls.record(*micros));
         let message = encode(
-            &register,
+            &registry,
             &opentelemetry_sdk::Resource::builder_empty().build(),
             Times { start: 1, now: 2 },
         );
         let message = ExportMetricsServiceRequest::decode(&*message).unwrap();
         let metrics = &message.resource_metrics[0].scope_metrics[0].metrics;
-        assert_eq!(metrics.len(), Figure::ALL.len());
+        assert_eq!(metrics.len(), Metric::ALL.len());
         let data =
             |name: &str| metrics.iter().find(|metric| metric.name == name).unwrap().data.clone().unwrap();
         let Data::Sum(refused) = data("erlmcp_messages_refused_total") else { panic!("not a counter") };

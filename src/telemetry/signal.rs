@@ -19,10 +19,10 @@ use opentelemetry_http::{HttpClient, HttpError};
 use percent_encoding::percent_decode_str;
 use tokio::runtime::Handle;
 
-/// Time for one request with its answer, if no variable has another one.
+/// Time for one request with its response, if no variable has another one.
 const SEND_TIME_MS: u64 = 10_000;
-/// The longest answer that is read.
-const ANSWER_BYTES_MAX: usize = 64 * 1024;
+/// The longest response that is read.
+const RESPONSE_BYTES_MAX: usize = 64 * 1024;
 
 /// Connections to collectors.
 pub(super) type HttpPool = Client<HttpsConnector<HttpConnector>, Full<Bytes>>;
@@ -121,12 +121,12 @@ impl SignalClient {
     pub(super) async fn send(&self, message: Vec<u8>) -> Result<(), NotSent> {
         let request = Request::post(&self.url).header(CONTENT_TYPE, "application/x-protobuf");
         let Ok(request) = request.body(Bytes::from(message)) else { unreachable!("the URL was checked") };
-        let answer = self.send_bytes(request).await.map_err(|error| NotSent::of(&*error, &self.url))?;
-        let status = answer.status();
+        let response = self.send_bytes(request).await.map_err(|error| NotSent::of(&*error, &self.url))?;
+        let status = response.status();
         match status.is_success() {
             true => Ok(()),
             false => Err(NotSent {
-                why: status.to_string(),
+                reason: status.to_string(),
                 is_absent: false,
                 is_unwanted: status.is_client_error(),
             }),
@@ -137,10 +137,10 @@ impl SignalClient {
 /// Why the collector did not take a message.
 #[derive(Debug)]
 pub(super) struct NotSent {
-    pub(super) why: String,
+    pub(super) reason: String,
     /// Nothing listens there.
     pub(super) is_absent: bool,
-    /// It answers, but does not want this, now or later.
+    /// It responds, but does not want this, now or later.
     pub(super) is_unwanted: bool,
 }
 
@@ -153,11 +153,11 @@ impl NotSent {
         while let Some(cause) = first.source() {
             first = cause;
         }
-        let mut why = first.to_string();
+        let mut reason = first.to_string();
         if url.port_u16() == Some(4317) {
-            why += "; port 4317 is usually for gRPC, and this is OTLP over HTTP, which has port 4318";
+            reason += "; port 4317 is usually for gRPC, and this is OTLP over HTTP, which has port 4318";
         }
-        NotSent { why, is_absent, is_unwanted: false }
+        NotSent { reason, is_absent, is_unwanted: false }
     }
 }
 
@@ -208,12 +208,14 @@ impl HttpClient for SignalClient {
         let (connections, time) = (self.connections.clone(), self.time);
         let exchange = async move {
             let (head, body) = connections.request(request.map(Full::new)).await?.into_parts();
-            let body = Limited::new(body, ANSWER_BYTES_MAX).collect().await?.to_bytes();
+            let body = Limited::new(body, RESPONSE_BYTES_MAX).collect().await?.to_bytes();
             Ok(Response::from_parts(head, body))
         };
         // The SDK asks on a thread without a runtime, which sockets and timers need.
         let sent = self.runtime.spawn(async move { tokio::time::timeout(time, exchange).await });
-        Box::pin(async move { sent.await?.map_err(|_| format!("no answer within {} ms", time.as_millis()))? })
+        Box::pin(
+            async move { sent.await?.map_err(|_| format!("no response within {} ms", time.as_millis()))? },
+        )
     }
 }
 

@@ -248,19 +248,19 @@ mod tests {
     use opentelemetry_sdk::trace::{InMemorySpanExporter, SpanData};
 
     use super::*;
-    use crate::telemetry::metrics::{Figure, Register};
+    use crate::telemetry::metrics::{Metric, Registry};
 
     const SAMPLED: &str = "00-0af7651916cd43dd8448eb211c80319c-b7ad6b7169203331-01";
     const NOT_SAMPLED: &str = "00-0af7651916cd43dd8448eb211c80319c-b7ad6b7169203331-00";
 
-    fn traces(ratio: f64) -> (Traces, InMemorySpanExporter, Arc<Register>) {
-        let (exporter, figures) = (InMemorySpanExporter::default(), Arc::<Register>::default());
+    fn traces(ratio: f64) -> (Traces, InMemorySpanExporter, Arc<Registry>) {
+        let (exporter, metrics) = (InMemorySpanExporter::default(), Arc::<Registry>::default());
         let provider = SdkTracerProvider::builder().with_simple_exporter(exporter.clone()).build();
         let per_second_max = NonZeroU32::new(50).unwrap();
-        let contact = CollectorContact::new("http://c".to_owned(), 1_000, figures.clone());
+        let contact = CollectorContact::new("http://c".to_owned(), 1_000, metrics.clone());
         contact.looked(Ok(()));
         let sampling = Sampling { ratio, follows_clients: true, per_second_max };
-        (Traces::new(provider, sampling, contact), exporter, figures)
+        (Traces::new(provider, sampling, contact), exporter, metrics)
     }
 
     fn sent(traceparent: &str) -> TraceHeaders {
@@ -319,7 +319,7 @@ mod tests {
 
     #[test]
     fn the_client_decides_what_is_sampled_but_not_how_much() {
-        let ((all, exporter, _), (none, _, figures)) = (traces(1.0), traces(0.0));
+        let ((all, exporter, _), (none, _, metrics)) = (traces(1.0), traces(0.0));
         assert!(begin(&all, NOT_SAMPLED).is_none(), "the client wants none");
         let malformed = [
             "",
@@ -339,7 +339,7 @@ mod tests {
         // The limiter reads the real clock, and earns a span in 20 ms.
         let earned = usize::try_from((crate::util::clock::monotonic_ms() - start_ms) / 20 + 2).unwrap();
         assert!((50..=50 + earned).contains(&sampled), "{sampled}, of which 50 at once");
-        assert_eq!(figures.by_label(Figure::TelemetryDropped)["too_many"], 1_000 - sampled as u64);
+        assert_eq!(metrics.by_label(Metric::TelemetryDropped)["too_many"], 1_000 - sampled as u64);
     }
 
     #[test]

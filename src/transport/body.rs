@@ -13,7 +13,7 @@ use http_body_util::BodyExt;
 
 use super::HttpService;
 use super::body_budget::{BodyBudget, ChargedBody};
-use super::link::Link;
+use super::connection_info::ConnectionInfo;
 use crate::mcp::RpcError;
 use crate::util::timer::Deadline;
 
@@ -48,7 +48,7 @@ struct BodyLimits<'a> {
 /// Those of [`read`].
 pub(super) async fn message(
     service: &HttpService,
-    link: &Link,
+    info: &ConnectionInfo,
     headers: &HeaderMap,
     body: Body,
 ) -> Result<Collected, RpcError> {
@@ -57,7 +57,7 @@ pub(super) async fn message(
         bytes_max: http.body_bytes_max,
         time_ms: http.first_message_timeout_ms,
         budget: &service.bodies,
-        sender: link.client,
+        sender: info.client,
     };
     read(headers, body, limits).await
 }
@@ -92,7 +92,7 @@ async fn read(headers: &HeaderMap, mut body: Body, limits: BodyLimits<'_>) -> Re
             Err(too_large(bytes_max))
         }
         Err(Stopped::BrokeOff) => Err(RpcError::invalid_request("the message is incomplete")),
-        Err(Stopped::GaveWay) => Err(gave_way(limits.budget)),
+        Err(Stopped::Evicted) => Err(evicted(limits.budget)),
     }
 }
 
@@ -100,7 +100,7 @@ async fn read(headers: &HeaderMap, mut body: Body, limits: BodyLimits<'_>) -> Re
 enum Stopped {
     TooLarge,
     BrokeOff,
-    GaveWay,
+    Evicted,
 }
 
 /// One small frame, the usual case, is neither copied nor charged.
@@ -116,19 +116,19 @@ async fn collect(body: &mut Body, limits: BodyLimits<'_>) -> Result<Collected, S
     let charged = limits.budget.begin(limits.sender);
     charged.charge(first.len());
     if body.is_end_stream() {
-        return if charged.arrived() { Ok((first, Some(charged))) } else { Err(Stopped::GaveWay) };
+        return if charged.arrived() { Ok((first, Some(charged))) } else { Err(Stopped::Evicted) };
     }
     let mut parts = BytesMut::with_capacity(2 * first.len());
     parts.put(first);
     loop {
         let part = tokio::select! {
             biased;
-            () = charged.give_up().cancelled() => return Err(Stopped::GaveWay),
+            () = charged.give_up().cancelled() => return Err(Stopped::Evicted),
             part = next_part(body) => part?,
         };
         let Some(part) = part else {
             let arrived = charged.arrived();
-            return if arrived { Ok((parts.freeze(), Some(charged))) } else { Err(Stopped::GaveWay) };
+            return if arrived { Ok((parts.freeze(), Some(charged))) } else { Err(Stopped::Evicted) };
         };
         if parts.len() + part.len() > limits.bytes_max {
             return Err(Stopped::TooLarge);
@@ -140,7 +140,7 @@ async fn collect(body: &mut Body, limits: BodyLimits<'_>) -> Result<Collected, S
 
 /// Lets the other connections that are ready read their requests before this one is served.
 ///
-/// The processor's caches then hold the code of one step for many requests, which saves a tenth of the time
+/// The CPU's caches then hold the code of one step for many requests, which saves a tenth of the time
 /// of a call. It costs no poll, because hyper wakes this task anyway when the body is taken.
 async fn read_others_first() {
     let mut has_waited = false;
@@ -184,7 +184,7 @@ fn announced(headers: &HeaderMap) -> Option<u64> {
 }
 
 /// The error of a message whose memory was needed.
-pub(super) fn gave_way(budget: &BodyBudget) -> RpcError {
+pub(super) fn evicted(budget: &BodyBudget) -> RpcError {
     let text = format!(
         "messages in progress use {} bytes of this node's memory, and your address uses the most \
          (http.bodies_bytes_max); try again soon",
@@ -219,7 +219,7 @@ mod tests {
 
     async fn status(parts: &[usize]) -> Result<usize, u16> {
         let read = read_within(&HeaderMap::new(), in_parts(parts), 1000).await;
-        read.map(|bytes| bytes.len()).map_err(|fault| fault.status)
+        read.map(|bytes| bytes.len()).map_err(|error| error.status)
     }
 
     #[tokio::test]
@@ -268,9 +268,9 @@ mod tests {
         let first = tokio::spawn(reading(2));
         tokio::task::yield_now().await;
         let second = tokio::spawn(reading(2));
-        let fault = first.await.unwrap().unwrap_err();
-        assert_eq!(fault.status, 408);
-        assert!(fault.message.contains("http.bodies_bytes_max"), "{fault:?}");
+        let error = first.await.unwrap().unwrap_err();
+        assert_eq!(error.status, 408);
+        assert!(error.message.contains("http.bodies_bytes_max"), "{error:?}");
         assert!(!second.is_finished());
         second.abort();
     }

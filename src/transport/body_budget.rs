@@ -1,4 +1,4 @@
-//! Memory limit for messages that are arriving or being served on this node, and for answers that clients
+//! Memory limit for messages that are arriving or being served on this node, and for responses that clients
 //! have not read. If it is exceeded, the client with the highest use loses a message, not the new one.
 //!
 //! Bytes count as they arrive, not as announced, until the call ends. Small messages that arrive in one

@@ -1,4 +1,4 @@
-//! A conversation on a connection that stays open: messages come in one after the other, and answers go out
+//! A conversation on a connection that stays open: messages come in one after the other, and responses go out
 //! as they are ready. The transports add the framing.
 //!
 //! Modern requests run side by side. A legacy session belongs to the connection and ends with it.
@@ -14,9 +14,9 @@ use std::task::{Context, Poll};
 use bytes::Bytes;
 use futures_util::stream::{self, AbortHandle, SelectAll, Stream, StreamExt as _};
 
-use super::answer_body::{self, HeldAnswer};
 use super::body_budget::{BodyBudget, ChargedBody};
-use super::{HttpService, answer};
+use super::response_body::{self, HeldResponse};
+use super::{HttpService, response};
 use crate::exchange::{Events, Exchange, MessageOrigin, Reply, StreamEvent};
 use crate::mcp::Id;
 use crate::net::{self, Admitted, Serving, Socket};
@@ -24,7 +24,7 @@ use crate::net::{self, Admitted, Serving, Socket};
 /// Messages above this size are served one in each turn of a connection.
 const LARGE_BYTES: usize = 4096;
 
-/// One client's messages and their answers.
+/// One client's messages and their responses.
 pub(super) struct Conversation {
     exchange: Arc<Exchange>,
     connection: Admitted,
@@ -52,7 +52,7 @@ enum Output {
 }
 
 /// A message that is served now, with the code of its error.
-pub(super) struct Answer {
+pub(super) struct Served {
     pub(super) message: Bytes,
     pub(super) error_code: Option<i64>,
 }
@@ -82,7 +82,7 @@ impl Conversation {
     }
 
     /// Begins to serve a message; `charged` is kept until it has ended. Returns what can be answered at once.
-    pub(super) async fn take(&mut self, frame: Bytes, charged: Option<ChargedBody>) -> Option<Answer> {
+    pub(super) async fn take(&mut self, frame: Bytes, charged: Option<ChargedBody>) -> Option<Served> {
         let serving = self.connection.activity.begin();
         if frame.len() > LARGE_BYTES {
             // Otherwise a client with many of them keeps the others waiting.
@@ -98,9 +98,9 @@ impl Conversation {
                 }
                 outcome
             }
-            Reply::List(parts) => return Some(Answer { message: parts.concat().into(), error_code: None }),
-            Reply::Batch(answers) => {
-                return Some(Answer { message: answer::array(&answers), error_code: None });
+            Reply::List(parts) => return Some(Served { message: parts.concat().into(), error_code: None }),
+            Reply::Batch(responses) => {
+                return Some(Served { message: response::array(&responses), error_code: None });
             }
             Reply::Events(mut events) => {
                 if let Some(charged) = charged {
@@ -117,7 +117,7 @@ impl Conversation {
                 return None;
             }
         };
-        Some(Answer { message: outcome.body, error_code: outcome.error_code })
+        Some(Served { message: outcome.body, error_code: outcome.error_code })
     }
 
     /// Sends on what `events` bring.
@@ -175,13 +175,13 @@ impl Conversation {
         self.origin.session_id.is_some() || self.running.is_some()
     }
 
-    /// Counts the bytes of an answer until they are sent, see [`answer_body::hold`].
-    pub(super) fn hold(&self, answers: &BodyBudget, bytes: usize) -> Option<HeldAnswer> {
-        answer_body::hold(answers, self.origin.address, &self.connection.activity, bytes)
+    /// Counts the bytes of a response until they are sent, see [`response_body::hold`].
+    pub(super) fn hold(&self, responses: &BodyBudget, bytes: usize) -> Option<HeldResponse> {
+        response_body::hold(responses, self.origin.address, &self.connection.activity, bytes)
     }
 
     /// Whether a call has not ended.
-    pub(super) fn is_answering(&self) -> bool {
+    pub(super) fn is_serving(&self) -> bool {
         self.calls > 0
     }
 

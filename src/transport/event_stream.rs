@@ -14,15 +14,15 @@ use http_body::{Body, Frame};
 use parking_lot::Mutex;
 use tokio::io::AsyncWriteExt as _;
 
-use super::answer_body::AnswerBody;
+use super::response_body::ResponseBody;
 use crate::net::{Socket, Stream};
 
 /// An event stream that has not ended.
-pub(super) struct StreamBody(Arc<Mutex<AnswerBody>>);
+pub(super) struct StreamBody(Arc<Mutex<ResponseBody>>);
 
 /// The connection's access to a stream that hyper owns.
 #[derive(Default)]
-pub(super) struct StreamHandle(Weak<Mutex<AnswerBody>>);
+pub(super) struct StreamHandle(Weak<Mutex<ResponseBody>>);
 
 impl StreamHandle {
     /// The stream, unless it has ended.
@@ -32,7 +32,7 @@ impl StreamHandle {
 }
 
 impl StreamBody {
-    pub(super) fn new(body: AnswerBody) -> StreamBody {
+    pub(super) fn new(body: ResponseBody) -> StreamBody {
         StreamBody(Arc::new(Mutex::new(body)))
     }
 

@@ -30,11 +30,11 @@ use parking_lot::Mutex;
 use tokio::io::AsyncWriteExt;
 use tokio::time::timeout;
 
-use super::answer;
-use super::answer_body::AnswerBody;
 use super::body_budget::BodyBudget;
+use super::connection_info::ConnectionInfo;
 use super::event_stream::{StreamBody, StreamHandle};
-use super::link::Link;
+use super::response;
+use super::response_body::ResponseBody;
 use super::websocket::{BecomesWebSocket, WebSocket};
 use super::{HttpService, sse, streamable};
 use crate::admission::{AcceptRate, ClientRates};
@@ -45,22 +45,22 @@ use crate::net::{Admitted, Ending, PARTING_TIME, Protocol, Serving, Socket, Stre
 use crate::util::timer;
 use crate::util::timer::Deadline;
 
-/// Time for the request of a client that is refused, and our answer.
+/// Time for the request of a client that is refused, and our response.
 const REFUSED_TIME: Duration = Duration::from_secs(1);
-/// Time for the answer to an order, as the cluster may take some seconds to carry it out, and for the rest of
-/// a call at a node that stops.
+/// Time for the response to an admin request, as the cluster may take some seconds to carry it out, and for
+/// the rest of a call at a node that stops.
 const ORDER_TIME: Duration = Duration::from_secs(12);
-/// Bytes of the body of a request at a full node. An order is a few numbers.
+/// Bytes of the body of a request at a full node. An admin request is a few numbers.
 const REFUSED_BODY_MAX: usize = 4096;
-/// Bytes of the body at a node that stops: its running calls may wait for answers of their clients.
+/// Bytes of the body at a node that stops: its running calls may wait for responses of their clients.
 const LAST_BODY_MAX: usize = 256 * 1024;
 
 /// Time without a request after which a connection is parked.
 const PARK_TIME: Duration = Duration::from_secs(1);
 
-/// State that the last answer leaves to its connection.
+/// State that the last response leaves to its connection.
 #[derive(Default)]
-struct LastAnswer {
+struct LastResponse {
     upgrade: Option<(OnUpgrade, BecomesWebSocket)>,
     /// Its event stream, if that can go on without hyper.
     stream: StreamHandle,
@@ -95,15 +95,15 @@ pub struct HttpProtocol {
     ending: Ending,
     /// Connections that close while the node stops, before the drain orders them to.
     leaving: AcceptRate,
-    answers: BodyBudget,
-    /// Each request holds a clone until its answer is ready to be written.
+    responses: BodyBudget,
+    /// Each request holds a clone until its response is ready to be written.
     requests: Arc<()>,
     rates: Option<Arc<ClientRates>>,
 }
 
 impl HttpProtocol {
     /// Serves `routes`, and `/mcp` by `edge`, within the limits of `config`. Once `ending` says that the node
-    /// stops, each answer asks its client to connect elsewhere. Layers of `routes` do not apply to `/mcp`.
+    /// stops, each response asks its client to connect elsewhere. Layers of `routes` do not apply to `/mcp`.
     #[must_use]
     pub fn new(
         (edge, routes): (Option<Arc<HttpService>>, Router),
@@ -129,7 +129,7 @@ impl HttpProtocol {
             proxies: TrustedProxies::new(&proxies.collect::<Vec<_>>()),
             ending: ending.clone(),
             leaving: AcceptRate::new(config.drain.close_per_second),
-            answers: BodyBudget::new(limits.answers_bytes_max),
+            responses: BodyBudget::new(limits.responses_bytes_max),
             requests: Arc::default(),
             rates,
         })
@@ -173,15 +173,17 @@ impl HttpProtocol {
         socket: Box<Socket<Stream>>,
         address: IpAddr,
     ) -> Option<(Box<Socket<Stream>>, AfterHyper)> {
-        let (connection, last) = (socket.connection().clone(), Mutex::<LastAnswer>::default());
-        let (activity, peer) = (&connection.activity, self.proxies.peer((address, 0).into()));
+        let (connection, last) = (socket.connection().clone(), Mutex::<LastResponse>::default());
+        let (activity, remote) = (&connection.activity, self.proxies.remote((address, 0).into()));
         let service = service_fn(|request: Request<Incoming>| {
-            if let Some(rates) = self.rates.as_ref().filter(|_| peer.is_unknown_proxy(request.headers())) {
+            if let Some(rates) = self.rates.as_ref().filter(|_| remote.is_unknown_proxy(request.headers())) {
                 rates.forwards(address);
             }
-            let link =
-                Link { client: peer.client(request.headers()).0, connection: Some(connection.clone()) };
-            self.answer(request, link, activity.begin(), &last)
+            let sender = ConnectionInfo {
+                client: remote.client(request.headers()).0,
+                connection: Some(connection.clone()),
+            };
+            self.respond(request, sender, activity.begin(), &last)
         });
         let mut exchange = self.http.serve_connection(TokioIo::new(socket), service).with_upgrades();
         let (mut quiet, mut begun) = (Deadline::after(PARK_TIME), activity.begun());
@@ -225,26 +227,26 @@ impl HttpProtocol {
         Some((rewound(parts.io, &parts.read_buf), AfterHyper::WebSocket(becomes)))
     }
 
-    /// Answers one request, and notes in `last` how the connection can go on.
-    async fn answer(
+    /// Responds to one request, and notes in `last` how the connection can go on.
+    async fn respond(
         &self,
         mut request: Request<Incoming>,
-        link: Link,
+        sender: ConnectionInfo,
         serving: Serving,
-        last: &Mutex<LastAnswer>,
-    ) -> Result<Response<Either<AnswerBody, StreamBody>>, Infallible> {
+        last: &Mutex<LastResponse>,
+    ) -> Result<Response<Either<ResponseBody, StreamBody>>, Infallible> {
         let running = self.requests.clone();
-        let (client, on_upgrade) = (link.client, request.extensions_mut().remove::<OnUpgrade>());
+        let (client, on_upgrade) = (sender.client, request.extensions_mut().remove::<OnUpgrade>());
         let (may_park, is_last) = (may_park_stream(&request), says_close(request.headers()));
         let mut response = match self.edge.as_ref().filter(|_| request.uri().path() == "/mcp") {
-            Some(edge) => streamable::handle(edge, &link, request.map(Body::new)).await,
+            Some(edge) => streamable::handle(edge, &sender, request.map(Body::new)).await,
             None => {
-                sign(&mut request, link);
+                sign(&mut request, sender);
                 self.routes.call(request).await?
             }
         };
-        // Answers that are ready together are written together. Each write wakes a client, and the system may
-        // run that one in place of this thread.
+        // Responses that are ready together are written together. Each write wakes a client, and the system
+        // may run that one in place of this thread.
         let others = Arc::strong_count(&running) - 2;
         if others > 0 {
             tokio::task::yield_now().await;
@@ -252,20 +254,21 @@ impl HttpProtocol {
         if let Some(becomes) = response.extensions_mut().remove::<BecomesWebSocket>() {
             last.lock().upgrade = on_upgrade.zip(Some(becomes));
         } else if serving.activity().is_told() || self.may_send_away() {
-            answer::close(&mut response);
+            response::close(&mut response);
         }
-        let response = response.map(|body| AnswerBody::new(body, serving, self.answers.clone(), client));
+        let response = response.map(|body| ResponseBody::new(body, serving, self.responses.clone(), client));
         if !(may_park && sse::is_stream(response.headers())) {
             return Ok(response.map(Either::Left));
         }
         let (closes, response) = (is_last || says_close(response.headers()), response.map(StreamBody::new));
-        *last.lock() = LastAnswer { upgrade: None, stream: response.body().handle(), closes };
+        *last.lock() = LastResponse { upgrade: None, stream: response.body().handle(), closes };
         Ok(response.map(Either::Right))
     }
 
-    /// Whether an answer asks its client to connect elsewhere: when the node stops, at the pace of the drain.
+    /// Whether a response asks its client to connect elsewhere: when the node stops, at the pace of the
+    /// drain.
     fn may_send_away(&self) -> bool {
-        self.ending.state.is_stopping() && !self.ending.drain.is_cancelled() && self.leaving.pause().is_none()
+        self.ending.state.is_stopping() && !self.ending.drain.is_cancelled() && self.leaving.delay().is_none()
     }
 
     /// Whether the other end is a proxy that may speak for its clients.
@@ -273,16 +276,16 @@ impl HttpProtocol {
         self.proxies.trusts(address)
     }
 
-    /// Memory for answers that clients have not read.
-    pub(super) fn answers(&self) -> &BodyBudget {
-        &self.answers
+    /// Memory for responses that clients have not read.
+    pub(super) fn responses(&self) -> &BodyBudget {
+        &self.responses
     }
 }
 
 /// Tells the handlers of routes who sent a request.
-fn sign<B>(request: &mut Request<B>, link: Link) {
-    request.extensions_mut().insert(ClientAddress(link.client));
-    request.extensions_mut().insert(link);
+fn sign<B>(request: &mut Request<B>, sender: ConnectionInfo) {
+    request.extensions_mut().insert(ClientAddress(sender.client));
+    request.extensions_mut().insert(sender);
 }
 
 /// Whether an event stream that answers `request` can go on without hyper: it is sent in chunks, and the
@@ -293,7 +296,7 @@ fn may_park_stream(request: &Request<Incoming>) -> bool {
 }
 
 fn says_close(headers: &HeaderMap) -> bool {
-    answer::has_token(headers, header::CONNECTION, "close")
+    response::has_token(headers, header::CONNECTION, "close")
 }
 
 /// The socket that hyper returns, with the bytes that hyper has read and not used.
@@ -318,20 +321,20 @@ impl Protocol for HttpProtocol {
         self.serve_socket(socket, address.ip()).map(drop)
     }
 
-    /// Answers one request: as usual if it is about the node itself, so that probes and operators reach a
+    /// Responds to one request: as usual if it is about the node itself, so that probes and operators reach a
     /// full node, otherwise with the refusal.
     async fn refuse(self: Arc<Self>, stream: Stream, address: SocketAddr, refusal: Refusal) {
-        let (peer, has_asked) = (self.proxies.peer(address), AtomicBool::new(false));
+        let (remote, has_asked) = (self.proxies.remote(address), AtomicBool::new(false));
         let is_whole = Arc::new(AtomicBool::new(false));
         let service = service_fn(|mut request: Request<Incoming>| {
             has_asked.store(true, Ordering::Relaxed);
-            let ClientAddress(client) = peer.client(request.headers());
-            sign(&mut request, Link { client, connection: None });
+            let ClientAddress(client) = remote.client(request.headers());
+            sign(&mut request, ConnectionInfo { client, connection: None });
             let (routes, is_whole) = (self.routes.clone(), is_whole.clone());
             Box::pin(async move {
                 let is_last = refusal == Refusal::Stopping;
                 if !is_last && !is_about_the_node(request.uri().path()) {
-                    return Ok(answer::refusal(refusal, address.port().into()));
+                    return Ok(response::refusal(refusal, address.port().into()));
                 }
                 let (head, body) = request.into_parts();
                 let bytes_max = if is_last { LAST_BODY_MAX } else { REFUSED_BODY_MAX };
@@ -344,8 +347,8 @@ impl Protocol for HttpProtocol {
         });
         let mut http = self.http.clone();
         let mut exchange = http.keep_alive(false).serve_connection(TokioIo::new(stream), service);
-        // The stream stays open behind the answer: closing it with a part of the request unread would destroy
-        // the answer.
+        // The stream stays open behind the response: closing it with a part of the request unread would
+        // destroy the response.
         let mut served = timeout(REFUSED_TIME, poll_fn(|cx| exchange.poll_without_shutdown(cx))).await;
         if served.is_err() && is_whole.load(Ordering::Relaxed) {
             served = timeout(ORDER_TIME, poll_fn(|cx| exchange.poll_without_shutdown(cx))).await;

@@ -74,8 +74,8 @@ impl LineBuffer {
         self.has_begun
     }
 
-    /// The next line that is not empty; `None` at the end. After a fault the rest is not to be read. Dropping
-    /// the future loses nothing.
+    /// The next line that is not empty; `None` at the end. After an error the rest is not to be read.
+    /// Dropping the future loses nothing.
     pub(super) async fn next(
         &mut self,
         socket: &mut (impl AsyncRead + Unpin),
@@ -97,7 +97,7 @@ impl LineBuffer {
                 && self.head.is_empty()
                 && self.bytes.trim_ascii_start().first().is_some_and(|first| *first != b'{')
             {
-                let text = "this port takes one JSON-RPC message a line, and the first must be an object";
+                let text = "this port takes one JSON-RPC message per line, and the first must be an object";
                 return Ok(Some(Err(RpcError::parse(text))));
             }
             let end = memchr::memchr(b'\n', &self.bytes[self.scanned..]);
@@ -121,7 +121,7 @@ impl LineBuffer {
                     let is_first = !std::mem::replace(&mut self.has_begun, true);
                     return Ok(match charged.as_ref().is_none_or(ChargedBody::arrived) {
                         true => Some(Ok(ReceivedLine { text, charged, is_first })),
-                        false => Some(Err(body::gave_way(&self.service.bodies))),
+                        false => Some(Err(body::evicted(&self.service.bodies))),
                     });
                 }
                 if self.is_over {
@@ -132,7 +132,7 @@ impl LineBuffer {
             self.scanned = self.bytes.len();
             self.read(socket).await?;
             if self.charged.as_ref().is_some_and(|charged| charged.give_up().is_cancelled()) {
-                return Ok(Some(Err(body::gave_way(&self.service.bodies))));
+                return Ok(Some(Err(body::evicted(&self.service.bodies))));
             }
         }
     }

@@ -1,16 +1,16 @@
 //! Transports: framing of messages from and to clients. Their meaning is in `exchange`.
 
-mod answer;
-mod answer_body;
-mod answer_form;
 mod body;
 mod body_budget;
+mod connection_info;
 mod conversation;
 mod event_stream;
 mod http;
 mod lines;
-mod link;
 mod proxy_header;
+mod response;
+mod response_body;
+mod response_form;
 mod service;
 mod sse;
 mod sse_pair;

@@ -16,7 +16,7 @@ const REST_MAX: usize = 1_024;
 /// # Errors
 /// Those of the connection, or it begins with something else.
 pub(super) async fn client(connection: &mut (impl AsyncRead + Unpin)) -> io::Result<Option<IpAddr>> {
-    let invalid = |why| io::Error::new(ErrorKind::InvalidData, why);
+    let invalid = |reason| io::Error::new(ErrorKind::InvalidData, reason);
     let mut fixed = [0_u8; 16];
     connection.read_exact(&mut fixed).await?;
     let [kind, family] = [fixed[12], fixed[13] >> 4];

@@ -10,7 +10,7 @@ use axum::routing::{any, get, post};
 use http::StatusCode;
 
 use super::body_budget::BodyBudget;
-use super::link::Link;
+use super::connection_info::ConnectionInfo;
 use super::sse_pair::{self, SseStreams};
 use super::streamable::{self, guard};
 use super::websocket;
@@ -76,21 +76,29 @@ async fn no_such_path() -> (StatusCode, &'static str) {
 
 type Service = State<Arc<HttpService>>;
 
-async fn handle(State(service): Service, link: Extension<Link>, request: Request) -> Response {
-    streamable::handle(&service, &link, request).await
+async fn handle(State(service): Service, sender: Extension<ConnectionInfo>, request: Request) -> Response {
+    streamable::handle(&service, &sender, request).await
 }
 
-async fn open_websocket(State(service): Service, link: Extension<Link>, request: Request) -> Response {
+async fn open_websocket(
+    State(service): Service,
+    sender: Extension<ConnectionInfo>,
+    request: Request,
+) -> Response {
     let (head, _) = request.into_parts();
-    guard(&service, &link, &head, async || Ok(websocket::accept(&service, &link, &head.headers))).await
+    guard(&service, &sender, &head, async || Ok(websocket::accept(&service, &sender, &head.headers))).await
 }
 
-async fn open_sse(State(service): Service, link: Extension<Link>, request: Request) -> Response {
+async fn open_sse(State(service): Service, sender: Extension<ConnectionInfo>, request: Request) -> Response {
     let (head, _) = request.into_parts();
-    guard(&service, &link, &head, async || Ok(sse_pair::open(&service, &link))).await
+    guard(&service, &sender, &head, async || Ok(sse_pair::open(&service, &sender))).await
 }
 
-async fn post_beside_sse(State(service): Service, link: Extension<Link>, request: Request) -> Response {
+async fn post_beside_sse(
+    State(service): Service,
+    sender: Extension<ConnectionInfo>,
+    request: Request,
+) -> Response {
     let (head, body) = request.into_parts();
-    guard(&service, &link, &head, || sse_pair::post(&service, &link, &head, body)).await
+    guard(&service, &sender, &head, || sse_pair::post(&service, &sender, &head, body)).await
 }

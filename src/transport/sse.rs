@@ -1,4 +1,4 @@
-//! Answers that are streams of server-sent events.
+//! Responses that are streams of server-sent events.
 //!
 //! The connection pulls events from the stream, so only a few wait for a client that does not read. After a
 //! quiet period a comment is sent, so that no proxy takes the connection for dead.
@@ -23,12 +23,12 @@ pub(super) const QUIET: Bytes = Bytes::from_static(b": quiet\n");
 
 const EVENT_STREAM: HeaderValue = HeaderValue::from_static("text/event-stream");
 
-/// Whether these are the headers of an answer from this module.
+/// Whether these are the headers of a response from this module.
 pub(super) fn is_stream(headers: &HeaderMap) -> bool {
     headers.get(header::CONTENT_TYPE) == Some(&EVENT_STREAM)
 }
 
-/// The answer that streams `events`.
+/// The response that streams `events`.
 pub(super) fn response(events: Events, keepalive_ms: u64) -> Response {
     let keepalive = Duration::from_millis(keepalive_ms);
     let chunks = stream::unfold(events, move |mut events| async move {
@@ -41,7 +41,7 @@ pub(super) fn response(events: Events, keepalive_ms: u64) -> Response {
     with_headers(Body::from_stream(chunks))
 }
 
-/// The answer that is a stream of these messages, which are all there is.
+/// The response that is a stream of these messages, which are all there is.
 pub(super) fn complete(messages: &[Bytes]) -> Response {
     let events = messages.iter().map(|message| encode(&StreamEvent::plain(message.clone())));
     let events: Vec<_> = events.map(Ok::<_, Infallible>).collect();

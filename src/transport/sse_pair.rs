@@ -1,5 +1,5 @@
 //! The transport of revision 2024-11-05, HTTP with SSE: a GET opens an event stream, whose first event names
-//! the path for messages. Their answers come as events.
+//! the path for messages. Their responses come as events.
 
 use std::collections::HashMap;
 use std::convert::Infallible;
@@ -16,10 +16,10 @@ use parking_lot::Mutex;
 
 use super::body;
 use super::body_budget::ChargedBody;
+use super::connection_info::ConnectionInfo;
 use super::conversation::Conversation;
-use super::link::Link;
 use super::streamable::{check_content, stopping};
-use super::{HttpService, answer, sse};
+use super::{HttpService, response, sse};
 use crate::exchange::{Rejected, StreamEvent};
 use crate::mcp::{RpcError, code};
 use crate::monitor::NewTransport;
@@ -57,15 +57,15 @@ impl Drop for SseStream {
 }
 
 /// Opens a stream.
-pub(super) fn open(service: &Arc<HttpService>, link: &Link) -> Response {
-    let Some(connection) = &link.connection else { return stopping(service) };
+pub(super) fn open(service: &Arc<HttpService>, info: &ConnectionInfo) -> Response {
+    let Some(connection) = &info.connection else { return stopping(service) };
     let id = service.exchange.mint_id();
     let (sender, posted) = queue::bounded(WAITING_MAX);
     service.sse_streams.0.lock().insert(id.clone(), sender);
     let open = SseStream {
         service: service.clone(),
         id,
-        conversation: Conversation::new(service, link.client, connection.clone()),
+        conversation: Conversation::new(service, info.client, connection.clone()),
         connection: connection.clone(),
         posted,
         is_new: true,
@@ -82,7 +82,7 @@ pub(super) fn open(service: &Arc<HttpService>, link: &Link) -> Response {
 /// 404 if this event stream is not open, and the errors of [`body::message`].
 pub(super) async fn post(
     service: &Arc<HttpService>,
-    link: &Link,
+    sender: &ConnectionInfo,
     parts: &Parts,
     body: Body,
 ) -> Result<Response, Rejected> {
@@ -91,9 +91,9 @@ pub(super) async fn post(
     let id = query.split('&').find_map(|pair| pair.strip_prefix("sessionId=")).unwrap_or_default();
     let gone = || RpcError::new(code::SESSION_NOT_FOUND, "this event stream is not open").with_status(404);
     let stream = service.sse_streams.0.lock().get(id).cloned().ok_or_else(gone)?;
-    let posted = body::message(service, link, &parts.headers, body).await?;
+    let posted = body::message(service, sender, &parts.headers, body).await?;
     stream.send(posted).await.then_some(()).ok_or_else(gone)?;
-    Ok(answer::empty(StatusCode::ACCEPTED))
+    Ok(response::empty(StatusCode::ACCEPTED))
 }
 
 impl SseStream {
@@ -105,7 +105,7 @@ impl SseStream {
         let keepalive = Duration::from_millis(self.service.config.http.sse_keepalive_ms);
         let stop = self.service.exchange.stop().clone();
         loop {
-            let is_over = stop.is_cancelled() && !self.conversation.is_answering();
+            let is_over = stop.is_cancelled() && !self.conversation.is_serving();
             let (message, charged) = tokio::select! {
                 biased;
                 message = self.conversation.next() => return Some(sse::encode(&StreamEvent::plain(message))),
@@ -114,8 +114,8 @@ impl SseStream {
                 _ = self.connection.activity.leaves(), if is_over => return None,
                 () = Deadline::after(keepalive) => return Some(sse::QUIET),
             };
-            if let Some(answer) = Box::pin(self.conversation.take(message, charged)).await {
-                return Some(sse::encode(&StreamEvent::plain(answer.message)));
+            if let Some(response) = Box::pin(self.conversation.take(message, charged)).await {
+                return Some(sse::encode(&StreamEvent::plain(response.message)));
             }
         }
     }

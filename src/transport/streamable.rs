@@ -11,10 +11,10 @@ use http::request::Parts;
 use http::{HeaderMap, HeaderValue, Request, StatusCode, header};
 use smol_str::SmolStr;
 
-use super::answer::{self, SESSION_ID};
-use super::answer_form::{self, AnswerForm};
 use super::body;
-use super::link::Link;
+use super::connection_info::ConnectionInfo;
+use super::response::{self, SESSION_ID};
+use super::response_form::{self, ResponseForm};
 use super::{HttpService, sse};
 use crate::auth::host_check::OriginError;
 use crate::exchange::{EncodedResponse, Exchange, MessageOrigin, Rejected, Reply};
@@ -27,24 +27,28 @@ const METHODS: &str = "GET, POST, DELETE, OPTIONS";
 const EXPOSED: &str = "Mcp-Session-Id, Mcp-Protocol-Version, Retry-After, WWW-Authenticate";
 
 /// Serves one HTTP request.
-pub(super) async fn handle(service: &Arc<HttpService>, link: &Link, request: Request<Body>) -> Response {
+pub(super) async fn handle(
+    service: &Arc<HttpService>,
+    sender: &ConnectionInfo,
+    request: Request<Body>,
+) -> Response {
     let (parts, body) = request.into_parts();
     let serve = || async {
         match parts.method {
             http::Method::OPTIONS => Ok(preflight(&parts.headers)),
-            http::Method::POST => post(service, link, &parts, body).await,
-            http::Method::GET => get(service, link, &parts),
-            http::Method::DELETE => delete(service, link, &parts),
+            http::Method::POST => post(service, sender, &parts, body).await,
+            http::Method::GET => get(service, sender, &parts),
+            http::Method::DELETE => delete(service, sender, &parts),
             _ => Ok(not_allowed(METHODS)),
         }
     };
-    guard(service, link, &parts, serve).await
+    guard(service, sender, &parts, serve).await
 }
 
 /// Lets `serve` answer a request if its host and origin are allowed and the node is not stopping.
 pub(super) async fn guard<F: Future<Output = Result<Response, Rejected>>>(
     service: &HttpService,
-    link: &Link,
+    sender: &ConnectionInfo,
     parts: &Parts,
     serve: impl FnOnce() -> F,
 ) -> Response {
@@ -53,15 +57,15 @@ pub(super) async fn guard<F: Future<Output = Result<Response, Rejected>>>(
         Err(foreign) => return refuse_origin(service, &foreign),
     };
     let is_new = matches!(parts.method, http::Method::POST | http::Method::GET);
-    let answered = match is_new && is_leaving(service, link) && !may_continue(parts) {
+    let responded = match is_new && is_leaving(service, sender) && !may_continue(parts) {
         true => Ok(stopping(service)),
         false => serve().await,
     };
-    let mut response = match answered {
+    let mut response = match responded {
         Ok(response) => response,
         Err(refused) => {
             let outcome = service.exchange.refuse(&refused).await;
-            answer::json(outcome, service.jitter())
+            response::json(outcome, service.jitter())
         }
     };
     let headers = response.headers_mut();
@@ -75,8 +79,8 @@ pub(super) async fn guard<F: Future<Output = Result<Response, Rejected>>>(
 
 /// Whether the node stops and the connection of this request has to go. The drain tells one connection after
 /// the other. Until then it is served.
-fn is_leaving(service: &HttpService, link: &Link) -> bool {
-    let is_told = link.connection.as_ref().is_none_or(|connection| connection.activity.is_told());
+fn is_leaving(service: &HttpService, sender: &ConnectionInfo) -> bool {
+    let is_told = sender.connection.as_ref().is_none_or(|connection| connection.activity.is_told());
     is_told && service.exchange.stop().is_cancelled()
 }
 
@@ -88,62 +92,64 @@ fn may_continue(parts: &Parts) -> bool {
 
 async fn post(
     service: &Arc<HttpService>,
-    link: &Link,
+    sender: &ConnectionInfo,
     parts: &Parts,
     body: Body,
 ) -> Result<Response, Rejected> {
     check_content(&parts.headers)?;
-    let form = AnswerForm::of(&parts.headers)
+    let form = ResponseForm::of(&parts.headers)
         .ok_or_else(|| not_acceptable("Accept must list application/json and text/event-stream"))?;
-    let (body, charged) = body::message(service, link, &parts.headers, body).await?;
-    if is_leaving(service, link) && !Exchange::is_awaited(&body) {
+    let (body, charged) = body::message(service, sender, &parts.headers, body).await?;
+    if is_leaving(service, sender) && !Exchange::is_awaited(&body) {
         return Ok(stopping(service));
     }
-    let origin = origin(service, link, &parts.headers, form != AnswerForm::JsonOnly);
+    let origin = origin(service, sender, &parts.headers, form != ResponseForm::JsonOnly);
     // For older clients the order in `Accept` has no meaning.
     let form = match form {
-        AnswerForm::RatherStream if !origin.era().is_ok_and(|era| era == Era::Modern) => AnswerForm::Either,
+        ResponseForm::RatherStream if !origin.era().is_ok_and(|era| era == Era::Modern) => {
+            ResponseForm::Either
+        }
         form => form,
     };
     Ok(match service.exchange.receive(body, &origin).await {
-        Reply::Nothing | Reply::Cancelled(_) => answer::empty(StatusCode::ACCEPTED),
-        Reply::Response(outcome) => answer_form::complete(service, outcome, form),
+        Reply::Nothing | Reply::Cancelled(_) => response::empty(StatusCode::ACCEPTED),
+        Reply::Response(outcome) => response_form::complete(service, outcome, form),
         Reply::Opened(outcome, session) => {
-            let mut response = answer_form::complete(service, outcome, form);
+            let mut response = response_form::complete(service, outcome, form);
             let Ok(id) = HeaderValue::from_str(session.id()) else { unreachable!("an id is visible ASCII") };
             response.headers_mut().insert(SESSION_ID, id);
             response
         }
-        Reply::List(parts) if matches!(form, AnswerForm::Either | AnswerForm::JsonOnly) => {
-            answer::json_parts(parts)
+        Reply::List(parts) if matches!(form, ResponseForm::Either | ResponseForm::JsonOnly) => {
+            response::json_parts(parts)
         }
         Reply::List(parts) => sse::complete(&[parts.concat().into()]),
-        Reply::Batch(answers) if form == AnswerForm::StreamOnly => sse::complete(&answers),
-        Reply::Batch(answers) => {
-            let body = answer::array(&answers);
-            answer::json(EncodedResponse { body, status: 200, error_code: None }, service.jitter())
+        Reply::Batch(responses) if form == ResponseForm::StreamOnly => sse::complete(&responses),
+        Reply::Batch(responses) => {
+            let body = response::array(&responses);
+            response::json(EncodedResponse { body, status: 200, error_code: None }, service.jitter())
         }
         Reply::Events(mut events) => {
             if let Some(charged) = charged {
                 events.hold(Box::new(charged));
             }
-            if form == AnswerForm::JsonOnly {
-                return Ok(answer_form::complete(service, events.result().await, form));
+            if form == ResponseForm::JsonOnly {
+                return Ok(response_form::complete(service, events.result().await, form));
             }
             match events.soon().await {
-                Some(outcome) => answer_form::complete(service, outcome, form),
+                Some(outcome) => response_form::complete(service, outcome, form),
                 None => sse::response(events, service.config.http.sse_keepalive_ms),
             }
         }
     })
 }
 
-fn get(service: &Arc<HttpService>, link: &Link, parts: &Parts) -> Result<Response, Rejected> {
-    let origin = origin(service, link, &parts.headers, true);
+fn get(service: &Arc<HttpService>, sender: &ConnectionInfo, parts: &Parts) -> Result<Response, Rejected> {
+    let origin = origin(service, sender, &parts.headers, true);
     if origin.era()? == Era::Modern {
         return Ok(not_allowed("POST, OPTIONS"));
     }
-    if !answer_form::takes(&parts.headers, "text", "event-stream") {
+    if !response_form::takes(&parts.headers, "text", "event-stream") {
         return Err(not_acceptable("Accept must list text/event-stream").into());
     }
     let last_event_id = parts.headers.get("last-event-id").map(|id| id.to_str().unwrap_or("?"));
@@ -151,17 +157,22 @@ fn get(service: &Arc<HttpService>, link: &Link, parts: &Parts) -> Result<Respons
     Ok(sse::response(events, service.config.http.sse_keepalive_ms))
 }
 
-fn delete(service: &Arc<HttpService>, link: &Link, parts: &Parts) -> Result<Response, Rejected> {
-    let origin = origin(service, link, &parts.headers, true);
+fn delete(service: &Arc<HttpService>, sender: &ConnectionInfo, parts: &Parts) -> Result<Response, Rejected> {
+    let origin = origin(service, sender, &parts.headers, true);
     if origin.era()? == Era::Modern {
         return Ok(not_allowed("POST, OPTIONS"));
     }
     service.exchange.end_session(&origin)?;
-    Ok(answer::empty(StatusCode::NO_CONTENT))
+    Ok(response::empty(StatusCode::NO_CONTENT))
 }
 
-fn origin(service: &HttpService, link: &Link, headers: &HeaderMap, takes_stream: bool) -> MessageOrigin {
-    let (connection, is_tracing) = (link.connection.as_ref(), service.exchange.is_tracing());
+fn origin(
+    service: &HttpService,
+    sender: &ConnectionInfo,
+    headers: &HeaderMap,
+    takes_stream: bool,
+) -> MessageOrigin {
+    let (connection, is_tracing) = (sender.connection.as_ref(), service.exchange.is_tracing());
     let (mut session_id, mut ours) = (None, Vec::new());
     for (name, value) in headers {
         let name = name.as_str();
@@ -172,7 +183,7 @@ fn origin(service: &HttpService, link: &Link, headers: &HeaderMap, takes_stream:
         }
     }
     MessageOrigin {
-        address: link.client,
+        address: sender.client,
         principal: service.anonymous.clone(),
         session_id: session_id.and_then(|id| id.to_str().ok()).map(ToOwned::to_owned),
         arrival: connection.map(|connection| connection.arrival).unwrap_or_default(),
@@ -182,8 +193,8 @@ fn origin(service: &HttpService, link: &Link, headers: &HeaderMap, takes_stream:
     }
 }
 
-fn not_acceptable(why: &str) -> RpcError {
-    RpcError::invalid_request(why).with_status(406)
+fn not_acceptable(reason: &str) -> RpcError {
+    RpcError::invalid_request(reason).with_status(406)
 }
 
 pub(super) fn check_content(headers: &HeaderMap) -> Result<(), RpcError> {
@@ -202,7 +213,7 @@ pub(super) fn check_content(headers: &HeaderMap) -> Result<(), RpcError> {
 
 /// The origin was checked before, so its pages may send what they request here.
 fn preflight(asked: &HeaderMap) -> Response {
-    let mut response = answer::empty(StatusCode::NO_CONTENT);
+    let mut response = response::empty(StatusCode::NO_CONTENT);
     let headers = response.headers_mut();
     headers.insert(header::ALLOW, HeaderValue::from_static(METHODS));
     headers.insert(header::ACCESS_CONTROL_ALLOW_METHODS, HeaderValue::from_static(METHODS));
@@ -215,7 +226,7 @@ fn preflight(asked: &HeaderMap) -> Response {
 
 fn not_allowed(methods: &'static str) -> Response {
     let text = format!("only {methods} are supported here");
-    let mut response = answer::fault(RpcError::invalid_request(text).with_status(405));
+    let mut response = response::error(RpcError::invalid_request(text).with_status(405));
     response.headers_mut().insert(header::ALLOW, HeaderValue::from_static(methods));
     response
 }
@@ -223,8 +234,8 @@ fn not_allowed(methods: &'static str) -> Response {
 /// A client that is still connected to a node that drains.
 pub(super) fn stopping(service: &HttpService) -> Response {
     service.exchange.recorder().refused(Refusal::Stopping.name());
-    let mut response = answer::refusal(Refusal::Stopping, service.jitter());
-    answer::close(&mut response);
+    let mut response = response::refusal(Refusal::Stopping, service.jitter());
+    response::close(&mut response);
     response
 }
 
@@ -233,7 +244,7 @@ fn refuse_origin(service: &HttpService, foreign: &OriginError) -> Response {
         OriginError::Host => "foreign_host",
         OriginError::Origin => "foreign_origin",
     });
-    answer::fault(RpcError::invalid_request(foreign.to_string()).with_status(403))
+    response::error(RpcError::invalid_request(foreign.to_string()).with_status(403))
 }
 
 impl HttpService {

@@ -1,4 +1,4 @@
-//! MCP over plain TCP: one JSON message a line.
+//! MCP over plain TCP: one JSON message per line.
 //!
 //! A web page can send a request to any local port. So a connection that does not begin with a JSON object is
 //! closed before any of its lines is served.
@@ -44,7 +44,7 @@ struct LineClient {
 }
 
 impl LineClient {
-    /// Serves it until it has closed its sending side, or is to leave, and has all answers.
+    /// Serves it until it has closed its sending side, or is to leave, and has all responses.
     async fn serve(&mut self) -> io::Result<()> {
         let activity = self.socket.connection().activity.clone();
         let mut leaves = pin!(activity.leaves());
@@ -85,7 +85,7 @@ impl LineClient {
         mut leaves: Pin<&mut impl Future<Output = bool>>,
     ) -> io::Result<bool> {
         let (mut is_open, mut is_waiting) = (true, false);
-        while is_open || conversation.is_answering() {
+        while is_open || conversation.is_serving() {
             let may_read = is_open && !conversation.is_full();
             let line = tokio::select! {
                 biased;
@@ -106,12 +106,12 @@ impl LineClient {
             is_waiting = false;
             let (message, is_last) = match line {
                 None => (None, true),
-                Some(Err(fault)) => (Some(Rejected::from(fault).outcome().body), true),
+                Some(Err(error)) => (Some(Rejected::from(error).outcome().body), true),
                 Some(Ok(ReceivedLine { text, charged, is_first })) => {
-                    let answer = conversation.take(text, charged).await;
+                    let response = conversation.take(text, charged).await;
                     let is_refused =
-                        answer.as_ref().is_some_and(|answer| answer.error_code == Some(code::PARSE));
-                    (answer.map(|answer| answer.message), is_first && is_refused)
+                        response.as_ref().is_some_and(|response| response.error_code == Some(code::PARSE));
+                    (response.map(|response| response.message), is_first && is_refused)
                 }
             };
             is_open = !is_last;
@@ -122,9 +122,9 @@ impl LineClient {
         Ok(false)
     }
 
-    /// Writes a message as one line. Large ones count towards `http.answers_bytes_max` meanwhile.
+    /// Writes a message as one line. Large ones count towards `http.responses_bytes_max` meanwhile.
     async fn write(&mut self, message: Bytes, conversation: &mut Conversation) -> io::Result<()> {
-        let _held = conversation.hold(self.protocol.http.answers(), message.len());
+        let _held = conversation.hold(self.protocol.http.responses(), message.len());
         self.socket.write_all_buf(&mut one_line(message).chain(b"\n".as_slice())).await
     }
 }
@@ -136,10 +136,10 @@ impl Protocol for LineProtocol {
     fn serve(
         self: Arc<Self>,
         stream: Stream,
-        peer: SocketAddr,
+        remote: SocketAddr,
         connection: Admitted,
     ) -> impl Future<Output = ()> + Send {
-        let (socket, address) = (self.http.socket(stream, connection), peer.ip().to_canonical());
+        let (socket, address) = (self.http.socket(stream, connection), remote.ip().to_canonical());
         let mut client = LineClient { protocol: self, socket, address };
         async move {
             if client.protocol.http.trusts(address) {
@@ -156,8 +156,8 @@ impl Protocol for LineProtocol {
     }
 
     async fn refuse(self: Arc<Self>, mut stream: Stream, _: SocketAddr, refusal: Refusal) {
-        let fault = RpcError::from(refusal);
-        let line = [&Rejected::from(fault).outcome().body, b"\n".as_slice()].concat();
+        let error = RpcError::from(refusal);
+        let line = [&Rejected::from(error).outcome().body, b"\n".as_slice()].concat();
         if matches!(timeout(PARTING_TIME, stream.write_all(&line)).await, Ok(Ok(()))) {
             part(&mut stream).await;
         }

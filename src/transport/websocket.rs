@@ -22,10 +22,10 @@ use tokio_tungstenite::tungstenite::{Error, Message};
 
 use super::body::CHARGED_BYTES_MIN;
 use super::body_budget::ChargedBody;
+use super::connection_info::ConnectionInfo;
 use super::conversation::{Conversation, Wakeup, idle};
 use super::http::HttpProtocol;
-use super::link::Link;
-use super::{HttpService, answer};
+use super::{HttpService, response};
 use crate::mcp::RpcError;
 use crate::net::{Socket, Stream, part};
 
@@ -36,23 +36,23 @@ const SUBPROTOCOL: &str = "mcp";
 const BUFFERS: usize = 4;
 /// Read buffer of a connection that is busy.
 const READ_BYTES: usize = 4096;
-/// Longest part in which an answer is sent: the buffer for writing keeps its greatest size.
+/// Longest part in which a response is sent: the buffer for writing keeps its greatest size.
 const FRAME_BYTES: usize = 16 * 1024;
 /// Silence after which the client is asked whether it is there.
 const PING_TIME: Duration = Duration::from_secs(30);
-/// Pings without an answer after which it is not.
+/// Pings without a response after which it is not.
 const PINGS_MAX: u32 = 2;
 /// Time for a client to confirm the end.
 const PARTING_TIME: Duration = Duration::from_secs(1);
 
-/// Mark in the extensions of an answer: the connection goes on as a WebSocket of this service, for the client
-/// at this address.
+/// Mark in the extensions of a response: the connection goes on as a WebSocket of this service, for the
+/// client at this address.
 #[derive(Clone)]
 pub(super) struct BecomesWebSocket(Arc<HttpService>, IpAddr);
 
-/// Answers the request to change to a WebSocket; another request gets status 426.
-pub(super) fn accept(service: &Arc<HttpService>, link: &Link, headers: &HeaderMap) -> Response {
-    let has = |name, token| answer::has_token(headers, name, token);
+/// Responds to the request to change to a WebSocket; another request gets status 426.
+pub(super) fn accept(service: &Arc<HttpService>, sender: &ConnectionInfo, headers: &HeaderMap) -> Response {
+    let has = |name, token| response::has_token(headers, name, token);
     let key = headers.get(header::SEC_WEBSOCKET_KEY).filter(|_| {
         has(header::UPGRADE, "websocket")
             && has(header::CONNECTION, "upgrade")
@@ -60,21 +60,21 @@ pub(super) fn accept(service: &Arc<HttpService>, link: &Link, headers: &HeaderMa
     });
     let Some(key) = key else {
         let mut response =
-            answer::fault(RpcError::invalid_request("this path is for WebSocket clients").with_status(426));
+            response::error(RpcError::invalid_request("this path is for WebSocket clients").with_status(426));
         response.headers_mut().extend(upgrade());
         response.headers_mut().insert(header::SEC_WEBSOCKET_VERSION, HeaderValue::from_static("13"));
         return response;
     };
     let Ok(accepted) = HeaderValue::from_str(&derive_accept_key(key.as_bytes())) else {
-        unreachable!("the key of an answer is base64")
+        unreachable!("the key of a response is base64")
     };
-    let mut response = answer::empty(StatusCode::SWITCHING_PROTOCOLS);
+    let mut response = response::empty(StatusCode::SWITCHING_PROTOCOLS);
     response.headers_mut().extend(upgrade());
     response.headers_mut().insert(header::SEC_WEBSOCKET_ACCEPT, accepted);
     if has(header::SEC_WEBSOCKET_PROTOCOL, SUBPROTOCOL) {
         response.headers_mut().insert(header::SEC_WEBSOCKET_PROTOCOL, HeaderValue::from_static(SUBPROTOCOL));
     }
-    response.extensions_mut().insert(BecomesWebSocket(service.clone(), link.client));
+    response.extensions_mut().insert(BecomesWebSocket(service.clone(), sender.client));
     response
 }
 
@@ -217,7 +217,7 @@ impl<'a> Frames<'a> {
                 Some(Wakeup::Silence) => self.stream.send(Message::Ping(Bytes::new())).await?,
                 Some(Wakeup::Arrived) | None => {}
             }
-            if leaving.is_some() && !conversation.is_answering() {
+            if leaving.is_some() && !conversation.is_serving() {
                 return Ok(leaving);
             }
             let may_read = !conversation.is_full();
@@ -249,8 +249,8 @@ impl<'a> Frames<'a> {
             silence.end();
             match received {
                 Received::Text(text, charged) if leaving.is_none() => {
-                    let answer = conversation.take(text, charged).await;
-                    wakeup = answer.map(|answer| Wakeup::Message(answer.message));
+                    let response = conversation.take(text, charged).await;
+                    wakeup = response.map(|response| Wakeup::Message(response.message));
                 }
                 Received::Text(..) | Received::Control => {}
                 Received::End(code) => return Ok(Some(code)),
@@ -262,7 +262,7 @@ impl<'a> Frames<'a> {
     async fn close(&mut self, code: CloseCode) {
         let frame = CloseFrame { code, reason: Default::default() };
         let _ = timeout(PARTING_TIME, async {
-            // Fails if the client has closed first; then the answer to that is sent.
+            // Fails if the client has closed first; then the response to that is sent.
             let _ = self.stream.close(Some(frame)).await;
             self.stream.flush().await
         })
@@ -317,9 +317,9 @@ impl<'a> Frames<'a> {
         }
     }
 
-    /// Sends a message in parts. Large ones count towards `http.answers_bytes_max` meanwhile.
+    /// Sends a message in parts. Large ones count towards `http.responses_bytes_max` meanwhile.
     async fn send(&mut self, mut message: Bytes, conversation: &mut Conversation) -> Result<(), Error> {
-        let _held = conversation.hold(self.websocket.http.answers(), message.len());
+        let _held = conversation.hold(self.websocket.http.responses(), message.len());
         let mut kind = Data::Text;
         loop {
             let part = message.split_to(message.len().min(FRAME_BYTES));

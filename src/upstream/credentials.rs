@@ -68,10 +68,10 @@ impl OwnHeaders {
 /// The header, and what is wrong with it.
 pub(super) fn headers(written: &BTreeMap<String, String>) -> Result<HeaderMap, String> {
     let read = |(name, text): (&String, &String)| {
-        let fault = |why: &str| format!("headers.{name}: {why}");
-        let value = resolve(text).map_err(|why| fault(&why))?;
-        let name = HeaderName::try_from(name).map_err(|_| fault("this is not the name of a header"))?;
-        let mut value = HeaderValue::try_from(value).map_err(|_| fault("a header cannot have this value"))?;
+        let error = |reason: &str| format!("headers.{name}: {reason}");
+        let value = resolve(text).map_err(|reason| error(&reason))?;
+        let name = HeaderName::try_from(name).map_err(|_| error("this is not the name of a header"))?;
+        let mut value = HeaderValue::try_from(value).map_err(|_| error("a header cannot have this value"))?;
         value.set_sensitive(true);
         Ok((name, value))
     };

@@ -52,10 +52,10 @@ pub(super) enum Failure {
     #[error("{0}")]
     NotStarted(Box<str>),
     /// Its process ended.
-    #[error("{why} ({status})")]
+    #[error("{reason} ({status})")]
     Exited {
         /// First sign of the end: its output closed, it was asked to end, ...
-        why: Arc<str>,
+        reason: Arc<str>,
         /// Exit status or signal.
         status: Box<str>,
         /// Last lines that it wrote on stderr, for the log only.
@@ -65,26 +65,26 @@ pub(super) enum Failure {
     #[error("{0}")]
     Closed(Arc<str>),
     /// It cannot be reached, or the connection broke.
-    #[error("{why}")]
+    #[error("{reason}")]
     Unreachable {
         /// The innermost reason: "connection refused", ...
-        why: Box<str>,
+        reason: Box<str>,
         /// Whether it may have seen the request.
         was_sent: bool,
     },
-    /// It did not answer in this time.
-    #[error("no answer within {} ms", .0.as_millis())]
+    /// It did not respond in this time.
+    #[error("no response within {} ms", .0.as_millis())]
     Late(Duration),
-    /// It answered with an HTTP status other than 200 and no JSON-RPC error.
+    /// It responded with an HTTP status other than 200 and no JSON-RPC error.
     #[error("{0}")]
     Status(HttpRefusal),
     /// The session no longer exists there, and the request was not processed.
     #[error("the upstream has lost the session")]
     SessionForgotten,
-    /// Its answer breaks the protocol.
+    /// Its response breaks the protocol.
     #[error("{0}")]
     Invalid(Box<str>),
-    /// It answered with a JSON-RPC error.
+    /// It responded with a JSON-RPC error.
     #[error("{}", .0.message)]
     Refused(RpcError),
     /// The requesting client has disconnected.
@@ -118,13 +118,13 @@ pub fn missing_program(upstream: &Upstream) -> Option<String> {
 pub(super) struct Meaning {
     /// The upstream cannot have begun with the request, so it may be sent once more.
     pub(super) is_before_work: bool,
-    /// The connection is over, or leads nowhere: no other request can have an answer there.
+    /// The connection is over, or leads nowhere: no other request can have a response there.
     pub(super) is_end: bool,
-    /// The upstream cannot be reached now, as opposed to one that answers with an error.
+    /// The upstream cannot be reached now, as opposed to one that responds with an error.
     pub(super) is_outage: bool,
-    /// The upstream itself has answered, so this shows what it supports. A proxy before it, or an outage,
+    /// The upstream itself has responded, so this shows what it supports. A proxy before it, or an outage,
     /// does not.
-    pub(super) is_answer: bool,
+    pub(super) is_response: bool,
 }
 
 /// Reason for a message that was longer than the configuration allows.
@@ -133,9 +133,9 @@ pub(super) fn too_long(bytes_max: usize) -> String {
 }
 
 impl Failure {
-    /// An answer that breaks the protocol.
-    pub(super) fn invalid(why: impl Into<Box<str>>) -> Failure {
-        Failure::Invalid(why.into())
+    /// A response that breaks the protocol.
+    pub(super) fn invalid(reason: impl Into<Box<str>>) -> Failure {
+        Failure::Invalid(reason.into())
     }
 
     /// Conclusions from this failure: the same for calls, lists and handshakes.
@@ -145,8 +145,8 @@ impl Failure {
             _ => 0,
         };
         #[rustfmt::skip]
-        let [is_before_work, is_end, is_outage, is_answer] = match self {
-            //                                       not begun, over,  away,  its own answer
+        let [is_before_work, is_end, is_outage, is_response] = match self {
+            //                                       not begun, over,  away,  its own response
             Failure::NotStarted(_)                => [true,     true,  true,  false],
             Failure::SessionForgotten             => [true,     true,  true,  false],
             Failure::Unreachable { was_sent, .. } => [!was_sent, true, true,  false],
@@ -160,7 +160,7 @@ impl Failure {
             Failure::Refused(_)                   => [false,    false, false, true],
             Failure::ClientGone                   => [false,    false, false, false],
         };
-        Meaning { is_before_work, is_end, is_outage, is_answer }
+        Meaning { is_before_work, is_end, is_outage, is_response }
     }
 
     /// The text for the log, with the last lines of the program's stderr, which clients must not read.
@@ -191,7 +191,7 @@ mod tests {
             let status = StatusCode::from_u16(status).unwrap();
             Failure::Status(HttpRefusal { status, body: Bytes::new(), retry_after_ms: None })
         };
-        let sent = |was_sent| Failure::Unreachable { why: "reset".into(), was_sent };
+        let sent = |was_sent| Failure::Unreachable { reason: "reset".into(), was_sent };
         for failure in [Failure::SessionForgotten, sent(false), status(429)] {
             assert!(failure.meaning().is_before_work, "{failure}");
         }
@@ -203,8 +203,8 @@ mod tests {
 
     #[test]
     fn the_stderr_of_a_program_appears_only_in_the_log() {
-        let (why, status) = (Arc::from("its process ended"), "exit status: 1".into());
-        let failure = Failure::Exited { why, status, stderr: "ModuleNotFoundError".into() };
+        let (reason, status) = (Arc::from("its process ended"), "exit status: 1".into());
+        let failure = Failure::Exited { reason, status, stderr: "ModuleNotFoundError".into() };
         assert_eq!(failure.to_string(), "its process ended (exit status: 1)");
         assert_eq!(failure.for_log(), "its process ended (exit status: 1); stderr: ModuleNotFoundError");
     }

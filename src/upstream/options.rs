@@ -6,18 +6,18 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use super::credentials::{headers, resolve};
-use super::transport::http::own_authorities;
+use super::transport::http::private_cas;
 use crate::admission::SharedBudget;
 use crate::config;
-use crate::telemetry::metrics::Register;
+use crate::telemetry::metrics::Registry;
 
 /// Longest time for the handshake with a URL, for a list, and for a call to wait for a start.
 pub(super) const START_TIMEOUT: Duration = Duration::from_secs(30);
 /// Time without failure after which the pause before a restart is back at its first value.
 pub(super) const HEALTHY_AFTER: Duration = Duration::from_secs(60);
-/// Pause before the first restart of an upstream that failed, in milliseconds; it doubles each time.
+/// Backoff before the first restart of an upstream that failed, in milliseconds; it doubles each time.
 const RESTART_MIN_MS: u64 = 200;
-/// The longest such pause, in milliseconds.
+/// The longest such backoff, in milliseconds.
 const RESTART_MAX_MS: u64 = 30_000;
 
 /// One upstream MCP server.
@@ -29,7 +29,7 @@ pub struct UpstreamOptions {
     pub gateway: config::Gateway,
     /// Prefix of its names for clients; `None`: they are as it calls them.
     pub prefix: Option<String>,
-    /// The first and the longest pause before a restart, in milliseconds.
+    /// The first and the longest backoff before a restart, in milliseconds.
     pub restart_ms: (u64, u64),
     /// Longest a request may run in all, in milliseconds.
     pub call_max_ms: u64,
@@ -41,12 +41,12 @@ pub struct UpstreamOptions {
     /// Interval at which the lists of an upstream by URL are read again, in milliseconds: they may change
     /// without notice.
     pub refresh_ms: u64,
-    /// Calls in a row without an answer after which the upstream gets a ping.
+    /// Calls in a row without a response after which the upstream gets a ping.
     pub late_calls_max: u32,
     /// The cluster's budget of requests to it.
     pub budget: SharedBudget,
-    /// Figures of the node.
-    pub figures: Arc<Register>,
+    /// Metrics of the node.
+    pub metrics: Arc<Registry>,
 }
 
 impl UpstreamOptions {
@@ -64,11 +64,11 @@ impl UpstreamOptions {
             refresh_ms: 60_000,
             late_calls_max: 3,
             budget: SharedBudget::default(),
-            figures: Arc::default(),
+            metrics: Arc::default(),
         }
     }
 
-    /// Time for `initialize`, which is the first request that every server answers: a program may load much
+    /// Time for `initialize`, which is the first request that every server serves: a program may load much
     /// before, or be downloaded.
     pub(super) fn start_timeout(&self) -> Duration {
         match &self.upstream.command {
@@ -82,26 +82,26 @@ impl UpstreamOptions {
     /// # Errors
     /// One line with the upstream, the key and its allowed values.
     pub fn check(&self) -> Result<(), String> {
-        let fault = |why: String| Err(format!("upstream {:?}: {why}", self.upstream.name));
+        let failure = |reason: String| Err(format!("upstream {:?}: {reason}", self.upstream.name));
         for (name, text) in &self.upstream.env {
-            if let Err(why) = resolve(text) {
-                return fault(format!("env.{name}: {why}"));
+            if let Err(reason) = resolve(text) {
+                return failure(format!("env.{name}: {reason}"));
             }
         }
         let url = match (&self.upstream.command, &self.upstream.url) {
             (Some(_), None) => return Ok(()),
             (None, Some(url)) => url,
-            _ => return fault("set either command or url, and not both".to_owned()),
+            _ => return failure("set either command or url, and not both".to_owned()),
         };
         let uri: http::Uri = match url.parse() {
             Ok(uri) => uri,
-            Err(error) => return fault(format!("url: {error}")),
+            Err(error) => return failure(format!("url: {error}")),
         };
         if !matches!(uri.scheme_str(), Some("http" | "https")) || uri.host().is_none() {
-            return fault("url must be http://host... or https://host...".to_owned());
+            return failure("url must be http://host... or https://host...".to_owned());
         }
-        headers(&self.upstream.headers).map(drop).or_else(fault)?;
-        own_authorities(self.upstream.ca_file.as_deref()).map(drop).or_else(fault)
+        headers(&self.upstream.headers).map(drop).or_else(failure)?;
+        private_cas(self.upstream.ca_file.as_deref()).map(drop).or_else(failure)
     }
 
     /// Whether the tool `name` is offered: an `allow` pattern matches (or there are none) and no `deny`

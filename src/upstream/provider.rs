@@ -7,7 +7,7 @@ use std::time::Duration;
 use tokio::sync::{broadcast, watch};
 
 use super::bridge;
-use super::client::question_tokens;
+use super::client::progress_tokens;
 use super::failure::Failure;
 use super::permits::RequestPermit;
 use super::pool::connections::Connections;
@@ -52,7 +52,7 @@ impl UpstreamProvider {
     pub(super) async fn retire(&self) {
         let longest = Duration::from_millis(self.connections.state.options.call_max_ms);
         let unused = async {
-            while self.connections.state.running() > 0 {
+            while self.connections.state.in_flight() > 0 {
                 tokio::time::sleep(RETIRE_CHECK).await;
             }
         };
@@ -106,9 +106,9 @@ impl UpstreamProvider {
                 connections.ready(caller.era(), method).await?;
             }
             if !catalogs.may_support(caller.era()) {
-                let parked = &connections.parked;
+                let suspended = &connections.suspended;
                 let called =
-                    Box::pin(call_in_own_session(sessions, parked, request, caller, responder, permit));
+                    Box::pin(call_in_own_session(sessions, suspended, request, caller, responder, permit));
                 return called.await.map_err(|failure| connections.state.error_of(method, failure));
             }
         }
@@ -118,9 +118,9 @@ impl UpstreamProvider {
         if needed.is_some() {
             let _ = Box::pin(self.log_at_least(needed)).await;
         }
-        let around = (catalogs, &connections.parked);
-        let answer = bridge::call(&client, around, request, caller, responder, permit).await;
-        answer.map_err(|failure| connections.state.error_of(method, failure))
+        let around = (catalogs, &connections.suspended);
+        let response = bridge::call(&client, around, request, caller, responder, permit).await;
+        response.map_err(|failure| connections.state.error_of(method, failure))
     }
 
     /// Subscribes a client of the shared connections to a resource. A client without a session can subscribe
@@ -142,14 +142,14 @@ impl UpstreamProvider {
         }
         let era = if catalogs.may_support(era) { era } else { other };
         let subscription = connections.subscriptions(era).hold(&request.params.required("uri")?);
-        let too_many = || connections.state.fault(method, "too many subscriptions at this upstream");
+        let too_many = || connections.state.error(method, "too many subscriptions at this upstream");
         let subscription = subscription.ok_or_else(too_many)?;
-        let answer = match connections.ready(era, method).await {
+        let response = match connections.ready(era, method).await {
             Ok(client) => subscription.taken(&client).await,
             Err(error) if caller.session.is_some() => return Err(error),
             Err(error) => Err(Failure::Closed(error.message.into())),
         };
-        match answer {
+        match response {
             Err(Failure::Refused(error)) => return Err(error),
             Err(failure) if caller.session.is_some() => {
                 return Err(connections.state.error_of(method, failure));
@@ -165,7 +165,7 @@ impl UpstreamProvider {
         let (connections, method) = (&self.connections, Method::SetLevel);
         let catalogs = &connections.state.catalogs;
         let has_log = catalogs.may_support(Era::Legacy)
-            && catalogs.newest(Era::Legacy).offers.0.get("logging").is_some();
+            && catalogs.newest(Era::Legacy).capabilities.0.get("logging").is_some();
         let Some(level) = level.filter(|_| has_log) else { return Ok(RawObject::new().to_raw()) };
         *connections.log_level.lock() = Some(level);
         let client = connections.ready(Era::Legacy, &method).await?;
@@ -206,15 +206,15 @@ impl Provider for UpstreamProvider {
 
     fn serve<'a>(&'a self, request: &'a Request, caller: &'a Caller, responder: &'a Responder) -> Served<'a> {
         let work = |permit| self.pass(request, caller, responder, permit);
-        let (state, parked) = (&self.connections.state, &self.connections.parked);
+        let (state, suspended) = (&self.connections.state, &self.connections.suspended);
         Box::pin(async move {
             let started_us = clock::monotonic_us();
-            let result = match parked.state_in(request) {
+            let result = match suspended.state_in(request) {
                 Some(waiting) => {
-                    let resumed = Box::pin(parked.resume(&waiting, request, caller, responder));
-                    let answer =
+                    let resumed = Box::pin(suspended.resume(&waiting, request, caller, responder));
+                    let response =
                         async { resumed.await.map_err(|failure| state.error_of(&request.method, failure)) };
-                    state.in_time(request, responder, pin!(answer)).await
+                    state.in_time(request, responder, pin!(response)).await
                 }
                 None => state.bounded(request, caller, responder, work).await,
             };
@@ -229,8 +229,8 @@ impl Provider for UpstreamProvider {
         if notification.method != Method::Progress {
             return sessions.notify(session.key(), notification);
         }
-        // Progress on a question goes only to the upstream that asked it.
-        if let Some(own) = question_tokens::own(self.name(), notification) {
+        // Progress on a server request goes only to the upstream that asked it.
+        if let Some(own) = progress_tokens::upstream_token(self.name(), notification) {
             sessions.notify(session.key(), &own);
         }
     }

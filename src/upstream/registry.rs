@@ -46,7 +46,7 @@ pub enum UpstreamError {
     /// Two have the same name.
     #[error("two upstreams are named {0:?}")]
     Twice(String),
-    /// The thread that starts children.
+    /// The thread that starts processes.
     #[error("cannot start the thread that starts upstreams: {0}")]
     Thread(#[from] std::io::Error),
 }
@@ -191,7 +191,7 @@ fn difference(running: &[Arc<UpstreamProvider>], options: &[UpstreamOptions]) ->
     changes
 }
 
-/// Way to one upstream; nothing is started yet.
+/// Route to one upstream; nothing is started yet.
 ///
 /// # Errors
 /// A file of its options that cannot be used.
@@ -206,8 +206,8 @@ pub(super) fn connections(
     let upstream = &state.options.upstream;
     let (connector, are_apart): (Box<dyn Connector>, bool) = if upstream.url.is_some() {
         let connector = HttpConnector::new(state.clone());
-        let fault = |why| UpstreamError::Option(format!("upstream {:?}: {why}", upstream.name));
-        (Box::new(connector.map_err(fault)?), true)
+        let error = |reason| UpstreamError::Option(format!("upstream {:?}: {reason}", upstream.name));
+        (Box::new(connector.map_err(error)?), true)
     } else {
         let are_apart = upstream.instances == Instances::Session;
         (Box::new(StdioConnector { state: state.clone(), spawner: spawner.clone() }), are_apart)

@@ -1,4 +1,4 @@
-//! Children and sessions at one upstream that belong to sessions of clients, and their limits.
+//! Processes and sessions at one upstream that belong to sessions of clients, and their limits.
 //!
 //! There is a limit for all, and one for the clients of each address. Without a free slot, the address that
 //! has reached its limit, or the one with most slots, loses its least recently used one. A slot with a
@@ -18,12 +18,12 @@ use tokio::sync::Semaphore;
 use super::permits::{NoPermit, part_of};
 use crate::util::affinity;
 
-/// Time for which one start or end delays the next one: most programs need the processor only at first.
+/// Time for which one start or end delays the next one: most programs need the CPU only at first.
 const TURN: Duration = Duration::from_millis(250);
 
 /// Content of a slot.
 pub(super) trait SlotContent {
-    /// Whether its session needs it although no request runs: then no other session gets its place.
+    /// Whether its session needs it although no request runs: then no other session gets its slot.
     fn is_needed(&self) -> bool;
 }
 
@@ -67,7 +67,7 @@ pub(super) struct InUse<T> {
 /// A slot, and the one that was ended for it.
 pub(super) struct TakenSlot<T> {
     pub(super) slot: InUse<T>,
-    pub(super) displaced: Option<Arc<SessionSlot<T>>>,
+    pub(super) evicted: Option<Arc<SessionSlot<T>>>,
 }
 
 impl<T: SlotContent> SessionSlots<T> {
@@ -75,7 +75,7 @@ impl<T: SlotContent> SessionSlots<T> {
     pub(super) fn new(max: usize, percent: u32) -> SessionSlots<T> {
         let held = SlotTable { by_key: HashMap::new(), by_address: HashMap::new() };
         let of_client_max = part_of(max, percent);
-        // One processor is left for clients.
+        // One CPU is left for clients.
         let processors = affinity::unpinned(std::thread::available_parallelism).map_or(1, NonZero::get);
         let starts = Arc::new(Semaphore::new(processors.saturating_sub(1).max(1)));
         SessionSlots { max, of_client_max, turns: Arc::default(), starts, held: Mutex::new(held) }
@@ -100,10 +100,10 @@ impl<T: SlotContent> SessionSlots<T> {
     ) -> Result<TakenSlot<T>, NoPermit> {
         let mut held = self.held.lock();
         if let Some(slot) = held.by_key.get(key) {
-            return Ok(TakenSlot { slot: self.in_use(slot.clone()), displaced: None });
+            return Ok(TakenSlot { slot: self.in_use(slot.clone()), evicted: None });
         }
         let of_client = held.by_address.get(&address).map_or(0, |of| of.count);
-        let displaced = if of_client >= self.of_client_max {
+        let evicted = if of_client >= self.of_client_max {
             Some(held.idle_longest(address).ok_or(NoPermit::ClientFull)?)
         } else if held.by_key.len() >= self.max {
             let most = held.by_address.iter().max_by_key(|(_, of)| of.count).map(|(address, _)| *address);
@@ -111,7 +111,7 @@ impl<T: SlotContent> SessionSlots<T> {
         } else {
             None
         };
-        let displaced = displaced.and_then(|key| held.remove(&key));
+        let evicted = evicted.and_then(|key| held.remove(&key));
         let of = held.by_address.entry(address);
         let of = of.or_insert_with(|| OfAddress { count: 0, next: Arc::new(Semaphore::new(1)) });
         of.count += 1;
@@ -124,7 +124,7 @@ impl<T: SlotContent> SessionSlots<T> {
             last_used: AtomicU64::new(0),
         });
         held.by_key.insert(key.into(), slot.clone());
-        Ok(TakenSlot { slot: self.in_use(slot), displaced })
+        Ok(TakenSlot { slot: self.in_use(slot), evicted })
     }
 
     fn in_use(&self, slot: Arc<SessionSlot<T>>) -> InUse<T> {
@@ -224,8 +224,8 @@ mod tests {
         slots.take(key, address.parse().unwrap(), || key)
     }
 
-    fn displaced(taken: &TakenSlot<&'static str>) -> Option<&'static str> {
-        taken.displaced.as_ref().map(|slot| ***slot)
+    fn evicted(taken: &TakenSlot<&'static str>) -> Option<&'static str> {
+        taken.evicted.as_ref().map(|slot| ***slot)
     }
 
     #[test]
@@ -236,8 +236,8 @@ mod tests {
         drop((b, a));
         drop(take(&slots, "b", "127.0.0.2").unwrap());
         let c = take(&slots, "c", "127.0.0.2").unwrap();
-        assert_eq!((displaced(&c), slots.count()), (Some("a"), 2));
-        assert_eq!(displaced(&take(&slots, "d", "127.0.0.1").unwrap()), None);
+        assert_eq!((evicted(&c), slots.count()), (Some("a"), 2));
+        assert_eq!(evicted(&take(&slots, "d", "127.0.0.1").unwrap()), None);
     }
 
     #[test]
@@ -247,7 +247,7 @@ mod tests {
             drop(take(&slots, key, "127.0.0.2").unwrap());
         }
         let c = take(&slots, "c", "127.0.0.2").unwrap();
-        assert_eq!(displaced(&c), Some("b"), "although it was used last");
+        assert_eq!(evicted(&c), Some("b"), "although it was used last");
         assert_eq!(take(&slots, "d", "127.0.0.2").err(), Some(NoPermit::ClientFull));
     }
 
@@ -258,7 +258,7 @@ mod tests {
             drop(take(&slots, key, "127.0.0.2").unwrap());
         }
         drop(take(&slots, "c", "127.0.0.3").unwrap());
-        assert_eq!(displaced(&take(&slots, "d", "127.0.0.1").unwrap()), Some("a"));
+        assert_eq!(evicted(&take(&slots, "d", "127.0.0.1").unwrap()), Some("a"));
         assert!(slots.remove("d").is_some() && slots.remove("d").is_none());
         assert_eq!(slots.count(), 2);
     }

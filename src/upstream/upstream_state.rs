@@ -43,11 +43,11 @@ pub(super) struct UpstreamState {
     pub(super) catalogs: CatalogStore,
     pub(super) counts: UpstreamCounters,
     pub(super) events: broadcast::Sender<Event>,
-    /// A call could not reach it, or several in a row got no answer: worth a look.
+    /// A call could not reach it, or several in a row got no response: worth a look.
     pub(super) suspected: Notify,
     /// Messages that have arrived on any connection to a URL.
     pub(super) heard: AtomicU64,
-    /// It reports progress on another stream than the answer's.
+    /// It reports progress on another stream than the response's.
     pub(super) tells_progress_apart: AtomicBool,
     /// Cancelled when its first start is over: its lists were read, or it failed.
     pub(super) tried: CancellationToken,
@@ -65,7 +65,7 @@ impl UpstreamState {
         let permits = RequestPermits::new(gateway.queue_requests_max as usize, gateway.client_percent_max);
         UpstreamState {
             catalogs: CatalogStore::default(),
-            counts: UpstreamCounters::of(&options.figures, &options.upstream.name),
+            counts: UpstreamCounters::of(&options.metrics, &options.upstream.name),
             options,
             events: broadcast::Sender::new(EVENTS_MAX),
             suspected: Notify::new(),
@@ -89,10 +89,10 @@ impl UpstreamState {
     }
 
     /// `params` of its message to `caller`, with names as clients know them.
-    pub(super) fn shown(&self, caller: &Caller, method: &Method, params: RawObject) -> RawObject {
+    pub(super) fn expose(&self, caller: &Caller, method: &Method, params: RawObject) -> RawObject {
         let names = self.names.lock().clone();
         match names {
-            Some(names) => names.shown(caller, method, params),
+            Some(names) => names.expose(caller, method, params),
             None => params,
         }
     }
@@ -100,7 +100,7 @@ impl UpstreamState {
     /// Sends a notification to the session of `caller`, if it has one, with names as clients know them.
     pub(super) fn push(&self, caller: &Caller, method: &Method, params: RawObject) {
         if let Some(session) = &caller.session {
-            let params = self.shown(caller, method, params);
+            let params = self.expose(caller, method, params);
             session.push(encode_notification(method, Some(&params.to_raw())));
         }
     }
@@ -118,33 +118,34 @@ impl UpstreamState {
         let RequestPermits { max, of_client_max, .. } = *self.permits;
         let permit = self.permits.take(caller.address).map_err(|none| match none {
             NoPermit::Full => {
-                let why = format!("{max} requests are already running there (gateway.queue_requests_max)");
-                self.refused(&request.method, Refusal::UpstreamRequestsFull, &why)
+                let reason =
+                    format!("{max} requests are already in flight there (gateway.queue_requests_max)");
+                self.refused(&request.method, Refusal::UpstreamRequestsFull, &reason)
             }
             NoPermit::ClientFull => {
-                let why = format!(
-                    "{of_client_max} requests from your address are already running there \
+                let reason = format!(
+                    "{of_client_max} requests from your address are already in flight there \
                      (gateway.client_percent_max)"
                 );
-                self.refused(&request.method, Refusal::ClientRequestsFull, &why)
+                self.refused(&request.method, Refusal::ClientRequestsFull, &reason)
             }
         })?;
         match self.options.budget.take() {
             Ok(()) => Ok(permit),
             Err(retry_after_ms) => {
-                let why = "the cluster's budget of requests to it is used up (erlmcp-node budget show)";
+                let reason = "the cluster's budget of requests to it is used up (erlmcp-node budget show)";
                 let mut data = self.outcome(false);
                 data["retryAfterMs"] = retry_after_ms.into();
-                Err(self.refused(&request.method, Refusal::UpstreamBudget, why).with_data(&data))
+                Err(self.refused(&request.method, Refusal::UpstreamBudget, reason).with_data(&data))
             }
         }
     }
 
     /// Keeps the permit of a request for a while that was given up and that the upstream may still be at.
     pub(super) fn keep_permit(&self, permit: RequestPermit) {
-        let pause = Duration::from_millis(self.options.abandoned_permit_ms);
+        let delay = Duration::from_millis(self.options.abandoned_permit_ms);
         super::run_beside(async move {
-            tokio::time::sleep(pause).await;
+            tokio::time::sleep(delay).await;
             drop(permit);
         });
     }
@@ -161,14 +162,14 @@ impl UpstreamState {
     }
 
     /// Permits that are taken: requests of clients that run now, or were given up a moment ago.
-    pub(super) fn running(&self) -> usize {
+    pub(super) fn in_flight(&self) -> usize {
         self.permits.taken()
     }
 
     /// The error of a request that this upstream could not serve.
-    pub(super) fn fault(&self, method: &str, why: &str) -> RpcError {
+    pub(super) fn error(&self, method: &str, reason: &str) -> RpcError {
         self.counts.failures.add(1);
-        RpcError::internal(format!("upstream {:?}: {method}: {why}", self.name()))
+        RpcError::internal(format!("upstream {:?}: {method}: {reason}", self.name()))
     }
 
     /// The error that a client gets for `failure`: the upstream's own, or one that names the upstream.
@@ -183,12 +184,12 @@ impl UpstreamState {
         if let Failure::Status(HttpRefusal { retry_after_ms: Some(ms), .. }) = &failure {
             data["retryAfterMs"] = (*ms).into();
         }
-        self.fault(method, &failure.to_string()).with_data(&data)
+        self.error(method, &failure.to_string()).with_data(&data)
     }
 
     /// The error of a request that the upstream has not seen, as it is down.
-    pub(super) fn down(&self, method: &str, why: &str) -> RpcError {
-        self.fault(method, why).with_data(&self.outcome(false))
+    pub(super) fn down(&self, method: &str, reason: &str) -> RpcError {
+        self.error(method, reason).with_data(&self.outcome(false))
     }
 
     fn outcome(&self, may_have_run: bool) -> serde_json::Value {
@@ -196,9 +197,9 @@ impl UpstreamState {
     }
 
     /// The error for a request without room now, though there may be some later.
-    pub(super) fn refused(&self, method: &str, refusal: Refusal, why: &str) -> RpcError {
+    pub(super) fn refused(&self, method: &str, refusal: Refusal, reason: &str) -> RpcError {
         self.counts.failures.add(1);
-        let text = format!("upstream {:?}: {method}: {why}; try again soon", self.name());
+        let text = format!("upstream {:?}: {method}: {reason}; try again soon", self.name());
         RpcError::new(refusal.code(), text).with_status(refusal.status())
     }
 
@@ -217,8 +218,8 @@ impl UpstreamState {
                 (Refusal::ClientSessionsFull, slots.of_client_max, " from your address", key)
             }
         };
-        let why = format!("{max} sessions{whose} are open there already and none is idle ({key})");
-        self.refused(method, refusal, &why)
+        let reason = format!("{max} sessions{whose} are open there already and none is idle ({key})");
+        self.refused(method, refusal, &reason)
     }
 
     /// Serves a request within the limits that hold for every transport: admitted names, permits, time,
@@ -250,22 +251,22 @@ impl UpstreamState {
         let longest = Duration::from_millis(self.options.call_max_ms);
         tokio::select! {
             biased;
-            answer = work => answer,
+            response = work => response,
             () = responder.cancelled().cancelled() => Err(RpcError::internal("the request was cancelled")),
             () = Deadline::after(longest) => {
-                let why = format!("no answer within {} ms", self.options.call_max_ms);
-                Err(self.fault(&request.method, &why))
+                let reason = format!("no response within {} ms", self.options.call_max_ms);
+                Err(self.error(&request.method, &reason))
             }
         }
     }
 
     /// Counts invalid messages; only the first one is logged.
-    pub(super) fn invalid(&self, why: &str) {
+    pub(super) fn invalid(&self, reason: &str) {
         if self.counts.invalid.add(1) == 0 {
             let name = self.name();
             tracing::warn!(
                 upstream = name,
-                why,
+                reason,
                 "an upstream sent something that is not a protocol message; further ones are only counted"
             );
         }
@@ -297,7 +298,7 @@ impl UpstreamState {
         }
         if let Some(task_id) = params.text("taskId") {
             let params = params.to_raw();
-            let task = TaskName { upstream: self.name().into(), own: task_id.into() };
+            let task = TaskName { upstream: self.name().into(), upstream_id: task_id.into() };
             self.tell(Event::TaskChanged { task, method: method.clone(), params });
         }
         true
@@ -341,7 +342,7 @@ impl UpstreamState {
                 .map(|(_, era)| self.catalogs.newest(*era).tools.items.len())
                 .max()
                 .unwrap_or(0),
-            running: self.running(),
+            in_flight: self.in_flight(),
             sessions,
             counts: self.counts.view(),
             cluster: None,

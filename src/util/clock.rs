@@ -20,7 +20,7 @@ pub fn monotonic_us() -> u64 {
     u64::try_from(since_zero(clock_gettime(ClockId::Boottime)).as_micros()).unwrap_or(u64::MAX)
 }
 
-/// Processor time that this process has used, in microseconds.
+/// CPU time that this process has used, in microseconds.
 #[must_use]
 pub fn cpu_us() -> u64 {
     u64::try_from(since_zero(clock_gettime(ClockId::ProcessCPUTime)).as_micros()).unwrap_or(u64::MAX)

@@ -1,7 +1,7 @@
 //! Condition of the store: healthy, out of disk space, or failed for good; and the listeners to notify.
 //!
 //! A failure is final. After a failed fsync the kernel may have dropped the pages that it could not write, so
-//! a second attempt that succeeds proves nothing. The store then answers no more requests, and the node must
+//! a second attempt that succeeds proves nothing. The store then responds no more requests, and the node must
 //! end.
 
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -48,7 +48,7 @@ impl Condition {
         self.failed.get().map(|reason| StorageError::Failed { reason: Arc::clone(reason) })
     }
 
-    /// Fails for good. The first reason stays; returns the error that every call answers from now on.
+    /// Fails for good. The first reason stays; returns the error that every call returns from now on.
     pub(crate) fn fail(&self, reason: &str) -> StorageError {
         let mut is_first = false;
         let reason = self.failed.get_or_init(|| {
@@ -62,7 +62,7 @@ impl Condition {
     }
 
     /// Records a shortage of space or its end. Listeners are notified of its beginning.
-    pub(crate) fn note_room(&self, shortage: Option<Shortage>) {
+    pub(crate) fn note_free_space(&self, shortage: Option<Shortage>) {
         let needed_bytes = shortage.map_or(0, |shortage| shortage.needed_bytes);
         let was_full = self.needed_bytes.swap(needed_bytes, Ordering::SeqCst) > 0;
         if let (false, Some(Shortage { free_bytes, needed_bytes })) = (was_full, shortage) {

@@ -16,7 +16,7 @@ use crate::faults::Faults;
 use crate::lock::DirLock;
 use crate::log::Edges;
 use crate::snapshot::Snapshots;
-use crate::space::{Room, Shortage};
+use crate::space::{FreeSpace, Shortage};
 use crate::tip::Tip;
 
 /// Why work inside the trees stopped.
@@ -42,7 +42,7 @@ impl From<String> for Trouble {
 pub(crate) struct Engine {
     pub(crate) layout: Layout,
     pub(crate) condition: Condition,
-    pub(crate) room: Room,
+    pub(crate) free_space: FreeSpace,
     pub(crate) faults: Faults,
     pub(crate) snapshots: Snapshots,
     /// `None` after close.
@@ -63,18 +63,18 @@ pub(crate) struct Opened {
     pub(crate) tip: Tip,
     pub(crate) last_seq: u64,
     pub(crate) lock: DirLock,
-    pub(crate) room: Room,
+    pub(crate) free_space: FreeSpace,
     pub(crate) faults: Faults,
 }
 
 impl Engine {
     pub(crate) fn new(opened: Opened) -> Self {
-        let Opened { layout, trees, edges, tip, last_seq, lock, room, faults } = opened;
+        let Opened { layout, trees, edges, tip, last_seq, lock, free_space, faults } = opened;
         Self {
             snapshots: Snapshots::new(&layout.snapshots),
             layout,
             condition: Condition::default(),
-            room,
+            free_space,
             faults,
             trees: RwLock::new(Some(trees)),
             edges: Mutex::new(edges),
@@ -134,7 +134,7 @@ impl Engine {
     /// Refuses new data of `bytes` while the disk is too full for it.
     pub(crate) fn admit_data(&self, bytes: u64, action: impl FnOnce() -> String) -> Result<(), StorageError> {
         self.refuse_failed()?;
-        self.admit(self.room.shortage_for_data(bytes)?, action)?;
+        self.admit(self.free_space.shortage_for_data(bytes)?, action)?;
         if self.condition.needed_bytes() > 0 {
             // There may be space again; listeners must be notified when it runs out once more.
             self.health();
@@ -149,12 +149,12 @@ impl Engine {
         action: impl FnOnce() -> String,
     ) -> Result<(), StorageError> {
         self.refuse_failed()?;
-        self.admit(self.room.shortage_for_upkeep(bytes)?, action)
+        self.admit(self.free_space.shortage_for_upkeep(bytes)?, action)
     }
 
     fn admit(&self, shortage: Option<Shortage>, action: impl FnOnce() -> String) -> Result<(), StorageError> {
         let Some(shortage) = shortage else { return Ok(()) };
-        self.condition.note_room(Some(shortage));
+        self.condition.note_free_space(Some(shortage));
         Err(shortage.error(action()))
     }
 
@@ -163,14 +163,14 @@ impl Engine {
         if let Some(StorageError::Failed { reason }) = self.condition.failure() {
             return StoreHealth::Failed { reason };
         }
-        let shortage = match self.room.shortage_for_all(self.condition.needed_bytes()) {
+        let shortage = match self.free_space.shortage_for_all(self.condition.needed_bytes()) {
             Ok(shortage) => shortage,
             Err(error) => {
                 self.condition.fail(&error.to_string());
                 return self.health();
             }
         };
-        self.condition.note_room(shortage);
+        self.condition.note_free_space(shortage);
         match shortage {
             Some(Shortage { free_bytes, needed_bytes }) => StoreHealth::DiskFull { free_bytes, needed_bytes },
             None => StoreHealth::Healthy,

@@ -67,8 +67,8 @@ mod tests {
         for bit in 0..bytes.len() * 8 {
             let mut flipped = bytes.clone();
             flipped[bit / 8] ^= 1 << (bit % 8);
-            let why = open(Space::Meta, b"vote", &flipped).unwrap_err();
-            assert!(why.contains("meta/vote"), "{why}");
+            let reason = open(Space::Meta, b"vote", &flipped).unwrap_err();
+            assert!(reason.contains("meta/vote"), "{reason}");
         }
     }
 

@@ -16,7 +16,7 @@ const BLOCK_BYTES: u64 = 512;
 
 /// The disk under the store and the reserve that stays free on it.
 #[derive(Debug)]
-pub(crate) struct Room {
+pub(crate) struct FreeSpace {
     dir: PathBuf,
     reserve_bytes: u64,
     faults: Faults,
@@ -29,7 +29,7 @@ pub(crate) struct Shortage {
     pub(crate) needed_bytes: u64,
 }
 
-impl Room {
+impl FreeSpace {
     pub(crate) fn new(dir: &Path, reserve_bytes: u64, faults: Faults) -> Self {
         Self { dir: dir.to_path_buf(), reserve_bytes, faults }
     }

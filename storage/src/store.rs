@@ -1,7 +1,7 @@
 //! The store as its users see it: open or create a directory, then read and write; cheap to clone.
 //!
 //! Every method blocks for as long as memory and, when the commit queue is full, the disk take. Waiting for
-//! durability is done by callback. Must never answer from a store that has failed.
+//! durability is done by callback. Must never respond from a store that has failed.
 
 use std::fs;
 use std::path::Path;
@@ -20,7 +20,7 @@ use crate::key::MetaKey;
 use crate::lock::DirLock;
 use crate::log::LogBounds;
 use crate::snapshot::{SNAPSHOT_BYTES_MAX, StoredSnapshot};
-use crate::space::{Room, size_on_disk};
+use crate::space::{FreeSpace, size_on_disk};
 use crate::state::{StatePair, StateWrite};
 use crate::tip::Tip;
 use crate::{log, meta, recover, state};
@@ -84,7 +84,7 @@ impl Store {
         fs::create_dir_all(dir).map_err(|e| StorageError::io("create", dir, e))?;
         refuse_content(dir)?;
         let lock = DirLock::take(dir)?;
-        check_room(dir, &options)?;
+        check_free_space(dir, &options)?;
         create_files(dir, options.cache_bytes)?;
         Self::open_locked(dir, options, lock)
     }
@@ -102,7 +102,7 @@ impl Store {
             return Err(StorageError::Missing { dir: dir.to_path_buf() });
         }
         let lock = DirLock::take(dir)?;
-        check_room(dir, &options)?;
+        check_free_space(dir, &options)?;
         Self::open_locked(dir, options, lock)
     }
 
@@ -111,10 +111,10 @@ impl Store {
         let (tip, acknowledged) = Tip::open(&layout.tip)?;
         settle(&layout)?;
         let (trees, scan) = recover::open_checked(&layout, options.cache_bytes, acknowledged)?;
-        let room = Room::new(dir, options.min_free_bytes, options.faults.clone());
+        let free_space = FreeSpace::new(dir, options.min_free_bytes, options.faults.clone());
         let last_seq = scan.last_seq;
         let faults = options.faults;
-        let opened = Opened { layout, trees, edges: scan.edges, tip, last_seq, lock, room, faults };
+        let opened = Opened { layout, trees, edges: scan.edges, tip, last_seq, lock, free_space, faults };
         let engine = Arc::new(Engine::new(opened));
         let (committer, thread) = Committer::start(Arc::clone(&engine))?;
         Ok(Self(Arc::new(Running { engine, committer: Some(committer), thread: Mutex::new(Some(thread)) })))
@@ -225,7 +225,7 @@ impl Store {
         engine.admit_data(bytes as u64, action)?;
         engine.snapshots.write(id, meta, body).map_err(|error| match &error {
             StorageError::Io { source, .. } if source.kind() == std::io::ErrorKind::StorageFull => {
-                let shortage = engine.room.shortage_for_data(bytes as u64).ok().flatten();
+                let shortage = engine.free_space.shortage_for_data(bytes as u64).ok().flatten();
                 shortage.map_or_else(|| error.clone(), |shortage| shortage.error(action()))
             }
             _ => engine.condition.fail(&error.to_string()),
@@ -252,8 +252,8 @@ impl Store {
     }
 
     /// Whether the disk has so little space that new entries will soon be refused.
-    pub fn is_room_low(&self) -> bool {
-        self.0.engine.room.is_low().unwrap_or(false)
+    pub fn is_space_low(&self) -> bool {
+        self.0.engine.free_space.is_low().unwrap_or(false)
     }
 
     /// Calls `listener` at each change to [`StoreHealth::DiskFull`] or [`StoreHealth::Failed`], on the thread
@@ -320,9 +320,9 @@ impl std::fmt::Debug for Store {
 }
 
 /// A full disk cannot even be read back: sled writes while it opens.
-fn check_room(dir: &Path, options: &Options) -> Result<(), StorageError> {
-    let room = Room::new(dir, options.min_free_bytes, options.faults.clone());
-    match room.shortage_for_upkeep(0)? {
+fn check_free_space(dir: &Path, options: &Options) -> Result<(), StorageError> {
+    let free_space = FreeSpace::new(dir, options.min_free_bytes, options.faults.clone());
+    match free_space.shortage_for_upkeep(0)? {
         Some(shortage) => Err(shortage.error(format!("open the store in {}", dir.display()))),
         None => Ok(()),
     }

@@ -8,7 +8,7 @@ import test_monitor
 import test_readiness
 import test_removal
 import test_stopping
-import test_strangers
+import test_peer_port
 import test_transports
 from test_faults import apart  # noqa: F401
 
@@ -16,12 +16,12 @@ ELECTION_S = 2
 
 
 def test_four_nodes_form(new_cluster, measured, expect):
-    test_cluster.test_four_nodes_form_a_cluster_and_each_answers(new_cluster, measured)
+    test_cluster.test_four_nodes_form_a_cluster_and_each_responds(new_cluster, measured)
     expect.at_most("formed_s", 5)
 
 
-def test_one_node_answers_its_first_call(new_node, measured, expect):
-    test_cluster.test_one_node_alone_answers_calls_and_leads(new_node, measured)
+def test_one_node_serves_its_first_call(new_node, measured, expect):
+    test_cluster.test_one_node_alone_serves_calls_and_leads(new_node, measured)
     expect.at_most("first_answer_s", 1)
 
 
@@ -31,7 +31,7 @@ def test_a_killed_leader_is_replaced(new_cluster, measured, expect):
 
 
 def test_a_killed_leader_is_replaced_beside_silent_connections(new_cluster, measured, expect):
-    test_strangers.test_a_crowd_of_silent_connections_on_every_peer_port_does_not_prevent_an_election(new_cluster, measured)
+    test_peer_port.test_a_crowd_of_silent_connections_on_every_peer_port_does_not_prevent_an_election(new_cluster, measured)
     expect.at_most("elected_s", ELECTION_S)
 
 
@@ -73,7 +73,7 @@ def test_the_whole_limit_is_used_after_random_faults(apart, measured, expect):  
     expect.at_most("healed_s", 30)
 
 
-def test_a_stopping_node_answers_probes_until_it_ends(new_node, tmp_path, measured, expect):
+def test_a_stopping_node_responds_to_probes_until_it_ends(new_node, tmp_path, measured, expect):
     test_stopping.test_probes_are_answered_until_clients_and_upstreams_have_ended(new_node, tmp_path, measured)
     expect.at_most("unanswered_s", 0.2)
 

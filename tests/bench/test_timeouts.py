@@ -23,7 +23,7 @@ def test_an_idle_connection_is_closed(new_node, measured, expect):
 
 
 def test_an_idle_connection_is_evicted_for_a_new_client(new_node, measured, expect):
-    node = new_node(extra_environment={"ERLMCP_CONNECTIONS_PER_NODE": "3", "ERLMCP_CONNECTIONS_MAKE_ROOM_IDLE_MS": "200"})
+    node = new_node(extra_environment={"ERLMCP_CONNECTIONS_PER_NODE": "3", "ERLMCP_CONNECTIONS_EVICT_IDLE_MS": "200"})
     node.start("--init").wait_ready()
     oldest, *_others = [served(node) for _ in range(3)]
     time.sleep(0.5)

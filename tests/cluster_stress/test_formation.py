@@ -13,10 +13,10 @@ def test_every_node_reaches_every_other(whole, row):
     for node in ids:
         reached = lambda node=node: sorted(one["node"] for one in whole.status(node)["nodes"] if one["state"] != "gone")
         wait_for(f"node {node} shows all nodes", lambda: reached() == ids)
-    row(len(ids), len(ids), "", "each node has the figures of all")
+    row(len(ids), len(ids), "", "each node has the metrics of all")
 
 
-def test_an_order_given_to_one_node_acts_on_all(whole, row):
+def test_an_admin_request_given_to_one_node_acts_on_all(whole, row):
     """No node admits a connection beyond a limit that another node was given."""
     limit, clients = 400, 600
     before = whole.status(1)["quota"]["connections"]
@@ -32,7 +32,7 @@ def test_an_order_given_to_one_node_acts_on_all(whole, row):
             assert report["open"] <= limit and report["open"] + sum(report["refused"].values()) == clients, report
             return report["open"]
 
-        # A node that had no clients of late may have lent its part to others. It gets that back as clients come.
+        # A node that had no clients of late may have lent its share to others. It gets that back as clients come.
         wait_for("the limit is used", lambda: admitted() >= limit * 0.9)
     finally:
         assert whole.cli("quota", "set", "--connections", str(before), "--url", whole.url(3)).returncode == 0

@@ -1,8 +1,8 @@
-"""The cluster answers every request: of idle clients, as fast as it can, and at a steady rate."""
+"""The cluster responds to every request: of idle clients, as fast as it can, and at a steady rate."""
 
 from stress import FULL
 
-ALL_ANSWERED = ["--expect", "lost=0", "--expect", "faults=0"]
+ALL_ANSWERED = ["--expect", "lost=0", "--expect", "errors=0"]
 
 
 def test_no_client_is_lost_while_all_are_held(whole, row):
@@ -15,11 +15,11 @@ def test_no_client_is_lost_while_all_are_held(whole, row):
 def test_each_request_is_answered_at_the_highest_rate(whole, row):
     size, why = whole.size(10_000, 500)
     report = whole.load("run", size, "--closed", "--duration", 10 if FULL else 3, *ALL_ANSWERED).report()
-    row(10_000, size, why, f"{report['rate']:.0f} requests a second")
+    row(10_000, size, why, f"{report['rate']:.0f} requests per second")
 
 
 def test_each_request_is_answered_at_a_steady_rate(whole, row, measured):
-    """At a rate that leaves the processors time."""
+    """At a rate that leaves the CPUs time."""
     size, why = whole.size(1_000, 200)
     words = ["--rate", 500, "--duration", 10 if FULL else 3]
     report = whole.load("run", size, *words, *ALL_ANSWERED).report()

@@ -19,7 +19,7 @@ def test_a_dead_node_is_noticed_by_all_others(whole, row, measured):
 
 def held(whole, size, interval):
     """Load that runs until it is stopped, once all its clients are connected."""
-    load = whole.load("hold", size, "--interval", interval, "--duration", 3600, "--reconnect", "--expect", "faults=0")
+    load = whole.load("hold", size, "--interval", interval, "--duration", 3600, "--reconnect", "--expect", "errors=0")
     load.wait_until_open(size)
     return load
 

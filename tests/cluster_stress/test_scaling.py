@@ -5,10 +5,10 @@ import pytest
 
 def held(cluster, row, wanted, small, nodes=None):
     size, why = cluster.size(wanted, small, nodes and len(nodes))
-    words = ["--duration", 2, "--interval", 2, "--expect", "lost=0", "--expect", "faults=0"]
+    words = ["--duration", 2, "--interval", 2, "--expect", "lost=0", "--expect", "errors=0"]
     report = cluster.load("hold", size, *words, nodes=nodes).report()
     assert report["open"] == size, report
-    row(wanted, size, why, f"{report['connects_per_s']:.0f} admitted a second, p99 {report['p99_ms']:.1f} ms")
+    row(wanted, size, why, f"{report['connects_per_s']:.0f} admitted per second, p99 {report['p99_ms']:.1f} ms")
 
 
 @pytest.mark.parametrize("wanted, small", [(100, 100), (1_000, 1_000), (10_000, 2_000), (100_000, 4_000)])

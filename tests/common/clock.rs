@@ -1,7 +1,8 @@
 //! The clock of a test's runtime, made independent of the speed of the machine.
 //!
 //! Tokio's paused clock jumps to the next timer whenever all tasks wait, also when they wait for a socket or
-//! a process. This one never jumps. It needs a runtime with one thread, and leaves `erlmcp::util::clock` alone.
+//! a process. This one never jumps. It needs a runtime with one thread, and leaves `erlmcp::util::clock`
+//! alone.
 
 use std::cell::Cell;
 use std::time::Duration;

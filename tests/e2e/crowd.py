@@ -50,12 +50,12 @@ REQUESTS = {
 TCP_OFFSET = 1021
 # A client asks again after so many seconds, so that its connection is in use.
 AGAIN_S = (3.0, 4.5)
-# Before it had a first answer a client gives up after this.
+# Before it had a first response a client gives up after this.
 PATIENCE_S = 6.0
 
 
 def answer(transport, text):
-    """Whether the client was admitted, and the seconds after which it may come back; None while the answer is not whole."""
+    """Whether the client was admitted, and the seconds after which it may come back; None while the response is not whole."""
     if transport == "tcp":
         return (b'"result"' in text, 1.0) if b"\n" in text else None
     head, found, rest = text.partition(b"\r\n\r\n")

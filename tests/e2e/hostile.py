@@ -1,8 +1,8 @@
 """A hostile client: attacks a node from 127.0.0.2 for some seconds in one of many ways, and prints what it did.
 
-    hostile.py ATTACK PORT SECONDS RATE    RATE: requests, connections or sessions a second; prints one JSON object
+    hostile.py ATTACK PORT SECONDS RATE    RATE: requests, connections or sessions per second; prints one JSON object
 
-It is a single process, so it uses at most one processor.
+It is a single process, so it uses at most one CPU.
 """
 
 import collections
@@ -20,7 +20,7 @@ BIG = 900_000
 
 
 class Attack:
-    """What all attacks share: the place, the time, the pace, and a count of answers by status."""
+    """What all attacks share: the slot, the time, the pace, and a count of responses by status."""
 
     def __init__(self, port, seconds, rate):
         self.port, self.rate, self.began = port, rate, time.monotonic()
@@ -113,7 +113,7 @@ def in_session(session, method, params, message_id=1):
 
 
 def receive(own):
-    """(status, headers, body) of one answer, or None. A slow call of a session is answered in chunks, which stay framed."""
+    """(status, headers, body) of one response, or None. A slow call of a session is answered in chunks, which stay framed."""
     text = b""
     try:
         while b"\r\n\r\n" not in text:
@@ -135,7 +135,7 @@ def receive(own):
 
 
 def exchange(attack, own, data):
-    """Sends and waits; (the connection to go on with, answer)."""
+    """Sends and waits; (the connection to go on with, response)."""
     own = own or attack.connect()
     if own is None or not attack.send(own, data):
         return None, None
@@ -200,7 +200,7 @@ def short_bodies(attack):
 
 
 def notifications(attack):
-    """Notifications that the session's upstreams would be told, sent without waiting for an answer."""
+    """Notifications that the session's upstreams would be told, sent without waiting for a response."""
     own, session = open_session(attack)
     for tool in ("web__echo", "own__echo"):
         own, _ = exchange(attack, own, in_session(session, "tools/call", {"name": tool, "arguments": {"text": "x"}}))
@@ -246,7 +246,7 @@ def sessions(attack):
 
 
 def slow_calls(attack):
-    """Calls of a tool that never answers, to use up the requests of its upstream."""
+    """Calls of a tool that never responds, to use up the requests of its upstream."""
     request = call("shared__hang", {})
     for _ in attack.turns(2_000):
         own = attack.keep()
@@ -256,7 +256,7 @@ def slow_calls(attack):
 
 
 def large_calls(attack):
-    """1 MB each, to a tool that never answers; nobody waits for one."""
+    """1 MB each, to a tool that never responds; nobody waits for one."""
     request = call("shared__hang", {"padding": "x" * (1 << 20)})
     for _ in attack.turns(1_000):
         own = attack.keep()

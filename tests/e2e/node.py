@@ -58,7 +58,7 @@ def program(name):
 def wait_for(what, claim, every=None):
     """Returns what `claim` returns once it is truthy; an exception of its own counts as "not yet".
 
-    `every` is the pause between two checks in seconds. By default it grows from 0.02 to 0.1, which saves processor time.
+    `every` is the pause between two checks in seconds. By default it grows from 0.02 to 0.1, which saves CPU time.
     """
     begun = time.monotonic()
     end = begun + TIMEOUT
@@ -275,7 +275,7 @@ class Cluster:
         wait_for(f"process {pid} gone", lambda: not Path(f"/proc/{pid}").exists() or is_zombie(pid))
 
     def pause(self, *nodes):
-        """Stops the processes as they are: their ports take connections, and nobody answers."""
+        """Stops the processes as they are: their ports take connections, and nobody responds."""
         pids = [self.pid(node) for node in nodes]
         for pid in pids:
             os.kill(pid, signal.SIGSTOP)

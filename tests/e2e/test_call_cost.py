@@ -1,4 +1,4 @@
-"""Idle connections are small, and messages cross a node byte for byte, however the upstream frames its answer."""
+"""Idle connections are small, and messages cross a node byte for byte, however the upstream frames its response."""
 
 import http.client
 import http.server

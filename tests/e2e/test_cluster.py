@@ -22,7 +22,7 @@ def draining(cluster, node):
     return sorted(m["id"] for m in cluster.status(node)["members"] if m.get("draining"))
 
 
-def test_four_nodes_form_a_cluster_and_each_answers(new_cluster, measured):
+def test_four_nodes_form_a_cluster_and_each_responds(new_cluster, measured):
     cluster = new_cluster()
     start = time.monotonic()
     printed = cluster.script("start")
@@ -50,7 +50,7 @@ def test_rolling_restarts_each_node_and_start_names_what_is_wrong(new_cluster, n
     assert "older configuration" not in cluster.script("start")
     cluster.script("stop")
     alone = new_node(base=cluster.base).start()
-    named = "this node belongs to a cluster of 3 nodes, and too few of the others answer"
+    named = "this node belongs to a cluster of 3 nodes, and too few of the others respond"
     wait_for("a node that finds no other names the way out", lambda: named in alone.log_text())
     assert alone.stop() == 0
 
@@ -113,7 +113,7 @@ def test_all_killed_and_restarted_everything_acknowledged_is_there(new_cluster):
         assert cluster.status(node)["applied"] >= applied
 
 
-def test_one_node_alone_answers_calls_and_leads(new_node, measured):
+def test_one_node_alone_serves_calls_and_leads(new_node, measured):
     node = new_node()
     node.init()
     start = time.monotonic()
@@ -125,7 +125,7 @@ def test_one_node_alone_answers_calls_and_leads(new_node, measured):
         except AssertionError:
             return None
 
-    wait_for("the first answer", answered, every=0.005)
+    wait_for("the first response", answered, every=0.005)
     measured["first_answer_s"] = time.monotonic() - start
     node.wait_ready()
     status = json.loads(request(f"{node.url}/cluster/status")[2])

@@ -1,4 +1,4 @@
-"""A budget of 1,000 messages a second for four nodes, each with more clients than that: what the clients count.
+"""A budget of 1,000 messages per second for four nodes, each with more clients than that: what the clients count.
 
 Each phase takes 2 s; `ERLMCP_BUDGET_S=30` is the long form. How much of the budget the clients get is checked in tests/bench.
 """

@@ -23,7 +23,7 @@ class Calls:
             one.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
 
     def run(self, seconds, rate=None):
-        """As many as possible, or `rate` in a second: the seconds of each, from the time at which it was due."""
+        """As many as possible, or `rate` per second: the seconds of each, from the time at which it was due."""
         start, free, due, took = time.perf_counter(), list(self.sockets), {}, []
         poll = select.epoll()
         by_fd = {one.fileno(): one for one in self.sockets}

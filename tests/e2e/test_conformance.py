@@ -22,7 +22,7 @@ SUITES = {
     "2026-07-28": (NEW, ["--requirements", "2026-07-28"], 197),
     "legacy": (OLD, ["--suite", "all"], 46),
 }
-# Two want a question under a certain key, which only the newer era has. For the third a tool must know what its client
+# Two want an input request under a certain key, which only the newer era has. For the third a tool must know what its client
 # can do, and clients of the newer era share one session at a server of the older one.
 LEFT_OUT = re.compile("server-input-required-result-(basic-elicitation|ignore-extra-params|capability-check)")
 # Node and npx come with the Python packages of the tests, as the suite needs Node 22 or later.

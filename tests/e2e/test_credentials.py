@@ -1,4 +1,4 @@
-"""Upstreams that need credentials: a token from a file over HTTPS with a private authority, and variables for a program."""
+"""Upstreams that need credentials: a token from a file over HTTPS with a private CA, and variables for a program."""
 
 import http.server
 import json
@@ -22,7 +22,7 @@ SECRETS = ["first-s3cret-token", "second-s3cret-token", "s3cret-of-a-program", "
 
 @pytest.fixture
 def protected(tmp_path):
-    """(port, token file, authority file) of a server that takes requests only with the token."""
+    """(port, token file, CA file) of a server that takes requests only with the token."""
     authority = trustme.CA()
     authority.cert_pem.write_to_path(tmp_path / "authority.pem")
     certificate = tmp_path / "server.pem"

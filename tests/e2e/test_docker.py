@@ -27,7 +27,7 @@ def docker(*words):
 
 
 def need_engine():
-    need(shutil.which("docker") and docker("version").returncode == 0, "no Docker: no engine answers this user")
+    need(shutil.which("docker") and docker("version").returncode == 0, "no Docker: no engine responds to this user")
     need(docker("compose", "version").returncode == 0 or shutil.which("docker-compose"), "no Docker Compose")
 
 
@@ -47,7 +47,7 @@ class Containers:
             "[admin]\ntools = true\n"
             "[quota]\nlease_ms = 3000\n"
             # Silent clients keep a node full for as long as a test needs.
-            f"[connections]\nper_node = {PER_NODE}\nmake_room_idle_ms = 600000\n"
+            f"[connections]\nper_node = {PER_NODE}\nevict_idle_ms = 600000\n"
             "[http]\nfirst_message_timeout_ms = 600000\nheader_timeout_ms = 600000\n"
         )
         self.config.chmod(0o644)
@@ -240,7 +240,7 @@ def test_conflicts_over_ports_networks_and_state_are_named(cluster, tmp_path):
         assert cluster.script(*wrong).returncode == 2, wrong
 
 
-def test_the_proxy_serves_status_and_refuses_orders(cluster):
+def test_the_proxy_serves_status_and_refuses_admin_requests(cluster):
     for port in (cluster.ports["ERLMCP_PROXY_PORT"], cluster.ports["ERLMCP_HTTP_PORT"]):
         status = json.loads(request(f"http://localhost:{port}/cluster/status")[2])
         assert status["cluster"]["formation"] == "formed"

@@ -1,7 +1,7 @@
 """Random faults while clients connect, call and change settings. Whatever happens, three things hold:
 
 - the connections that the kernel counts never exceed the limit,
-- every answer is that of its own request,
+- every response is that of its own request,
 - an acknowledged change is there in the end, on every node.
 
 When all is healed, the cluster serves as many clients as before, and gives memory and files back.
@@ -54,7 +54,7 @@ class Faults:
         print(f"{time.monotonic() - self.began:6.1f} s  {what} node {node}")
 
     def leader(self):
-        """The leader as the first node sees it that answers; 0 if none does."""
+        """The leader as the first node sees it that responds; 0 if none does."""
         for node in self.cluster.ids():
             if node not in self.broken:
                 with contextlib.suppress(OSError):
@@ -168,7 +168,7 @@ def apart(root, tmp_path):
 
 
 def order(cluster, node, what, body, timeout=TIMEOUT):
-    """(status, text) of an operator's order; no status if the node does not answer."""
+    """(status, text) of an admin request; no status if the node does not respond."""
     token = (cluster.directory / "data" / f"cluster{node}" / "admin.token").read_text().strip()
     headers = {"Content-Type": "application/json", "Authorization": f"Bearer {token}"}
     try:
@@ -180,18 +180,18 @@ def order(cluster, node, what, body, timeout=TIMEOUT):
 
 
 class Caller(threading.Thread):
-    """Calls a tool of any node or of its upstream, and compares each answer with its request."""
+    """Calls a tool of any node or of its upstream, and compares each response with its request."""
 
     def __init__(self, cluster, number):
         super().__init__(daemon=True)
         self.cluster, self.number, self.is_over = cluster, number, False
-        # Most fail, as there are more clients than places.
+        # Most fail, as there are more clients than slots.
         self.answered, self.failed, self.wrong = 0, 0, []
 
     def run(self):
         chance = random.Random(self.number)
         while not self.is_over:
-            # No two requests have the same answer.
+            # No two requests have the same response.
             number = 1_000_000 * self.number + self.answered + self.failed
             echo, celsius = ("echo", {"text": str(number)}, str(number)), ("celsius", {"fahrenheit": number}, f"{(number - 32) / 1.8:.1f}")
             tool, arguments, expected = chance.choice([echo, celsius])

@@ -57,7 +57,7 @@ def test_the_last_node_keeps_its_clients_and_serves_again_after_a_restart(new_cl
         assert log.count(alone) == 1, log
 
         crowd.want(**{f"n{last}": PART - 50})
-        wait_for("a place is free", lambda: ready(cluster, last) == 200)
+        wait_for("a slot is free", lambda: ready(cluster, last) == 200)
         crowd.want(**{f"n{last}": 2 * PART})
         is_full = lambda: watch.count()[last] >= PART * 975 // 1000 and ready(cluster, last) == 503
         wait_for("it admits up to its part, and then is not ready", is_full)

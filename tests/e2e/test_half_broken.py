@@ -1,4 +1,4 @@
-"""Half-broken disks and links: nodes that are well keep their clients, orders work or say what is wrong, and the status names the cause.
+"""Half-broken disks and links: nodes that are well keep their clients, admin requests work or say what is wrong, and the status names the cause.
 
 Each case breaks something for two leases of 3 s while clients are connected to all nodes, and heals it.
 `ERLMCP_HALF_BROKEN_S=60` breaks it for longer.
@@ -90,7 +90,7 @@ def endure(place, until=None, lost=()):
 
 
 def orders(place, nodes, measured, may_fail=False):
-    """An order through each of these nodes: it works. If it `may_fail`, its refusal names the cause."""
+    """An admin request through each of these nodes: it works. If it `may_fail`, its refusal names the cause."""
     for node in nodes:
         with measured.timed("order_s"):
             status, text = order(place, node, "quota", {"connections": LIMIT})
@@ -104,12 +104,12 @@ def test_two_slow_disks_close_no_client_and_write_no_more(place, ms, measured):
     for node in others:
         place.slow(node, ms)
     try:
-        # With 3 s for each write there are moments in which no majority has answered for a while.
+        # With 3 s for each write there are moments in which no majority has responded for a while.
         healths = ["degraded", "no quorum"] if ms == 3_000 else ["degraded"]
         endure(place, until=lambda status: status["cluster"]["health"] in healths and "disk is slow" in str(status["problems"]))
         written = status_of(place, 4)["last_log"] - before
         assert written < 4 * (time.monotonic() - began), "a slow disk got more to write than a fast one"
-        # With 3 s for each write a change takes up to 6 s, and an order waits for 5 s.
+        # With 3 s for each write a change takes up to 6 s, and an admin request waits for 5 s.
         orders(place, others, measured, may_fail=ms == 3_000)
     finally:
         for node in others:

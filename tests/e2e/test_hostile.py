@@ -23,14 +23,14 @@ from node import ROOT, TIMEOUT, Node, request, wait_for
 SECONDS = float(os.environ.get("ERLMCP_HOSTILE_S", "2"))
 HONEST_RATE = 100
 RSS_MAX, RSS_LEFT_MAX = 350 << 20, 50 << 20
-# Requests, connections or sessions a second, as many as a program that is not optimised can bear on a slow machine. More than 15 large calls
+# Requests, connections or sessions per second, as many as a program that is not optimised can bear on a slow machine. More than 15 large calls
 # (1 MB each) can keep one busy in the upstream alone.
 RATES = {
     "big_initialize": 30, "full_initialize": 300, "big_subscribe": 300, "short_bodies": 300, "notifications": 2000, "get_streams": 100, "children": 30, "sessions": 1000, "slow_calls": 500,
     "large_calls": 15, "slow_head": 300, "slow_body": 300, "slow_read": 300, "idle_after_livez": 300, "admin_body": 300,
     "long_bodies": 30,
 }
-# Attacks that run together; neither takes the effect of the other away. The last two need much processor time.
+# Attacks that run together; neither takes the effect of the other away. The last two need much CPU time.
 TOGETHER = [
     ("big_initialize", "slow_calls"), ("full_initialize", "short_bodies"), ("big_subscribe", "slow_body"), ("notifications", "long_bodies"),
     ("get_streams", "admin_body"), ("sessions", "slow_read"), ("idle_after_livez", "slow_head"), ("children",), ("large_calls",),
@@ -40,7 +40,7 @@ STDIO = ROOT / "tests" / "upstream" / "fake_stdio.py"
 
 
 def rate_of(name):
-    """Children are started in Python: on a slow machine so few that the starts alone take at most one processor."""
+    """Children are started in Python: on a slow machine so few that the starts alone take at most one CPU."""
     if name != "children":
         return RATES[name]
     before = resource.getrusage(resource.RUSAGE_CHILDREN)

@@ -3,7 +3,7 @@
 Four rounds by default; `ERLMCP_KILL_ROUNDS=100` runs more, `ERLMCP_KILL_SEED` repeats the choices of a run.
 
 The writes set drain flags of members. Every log entry is either such a write, the first entry of a term, or about shares of the
-connection limit, which nodes count. A node repeats a drain on purpose if the leader ended before its answer, as that is harmless.
+connection limit, which nodes count. A node repeats a drain on purpose if the leader ended before its response, as that is harmless.
 So the length of the log on a node that survived the round shows a lost or repeated write.
 """
 
@@ -117,7 +117,7 @@ def loop(nodes, chance, first):
         wait_for("writes after the kill", lambda: writer.done > alive + 5)
         stop.set()
         thread.join(TIMEOUT)
-        assert not thread.is_alive(), "a write without an answer"
+        assert not thread.is_alive(), "a write without a response"
         past, everyone = everyone, wait_for("one state on all nodes", lambda: settled(nodes))
         check_flags(number, writer, everyone)
         witness = next(at for at, node in enumerate(nodes) if node not in killed)
@@ -148,5 +148,5 @@ def check_log(number, written, past, now):
     entries = (now["applied"] - now["share_entries"]) - (past["applied"] - past["share_entries"])
     (done, maybe), terms = written, now["term"] - past["term"]
     assert entries >= done, f"round {number}: {done} acknowledged, {entries} in the log"
-    # Each term has a first entry, and may repeat the one drain that the leader before it had not answered.
+    # Each term has a first entry, and may repeat the one drain that the leader before it had not responded.
     assert entries <= done + maybe + 2 * terms, f"round {number}: {entries} in the log; {done} + {maybe} written, {terms} terms"

@@ -46,7 +46,7 @@ def test_a_running_call_gets_an_error_before_its_connection_is_closed_at_the_end
         cluster.kill(node)
     with measured.timed("answered_s"):
         calling.join(TIMEOUT)
-    assert answers, "no answer at all"
+    assert answers, "no response at all"
     status, headers, body = answers[0]
     fault = json.loads(body)
     assert (status, fault["id"], fault["error"]["code"]) == (503, 7, 50307), fault

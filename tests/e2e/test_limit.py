@@ -22,7 +22,7 @@ LEASE_MS = int(os.environ.get("ERLMCP_LIMIT_LEASE_MS", "3000"))
 # How long a silent node's share is kept: lease, drift of both clocks, margin.
 GRACE_S = LEASE_MS / 1000 * 1.0203 + 0.5
 # A client whose next call is late on a busy machine is not evicted as idle.
-KEEP_IDLE = {"ERLMCP_CONNECTIONS_MAKE_ROOM_IDLE_MS": "3600000"}
+KEEP_IDLE = {"ERLMCP_CONNECTIONS_EVICT_IDLE_MS": "3600000"}
 FULL = LIMIT * 975 // 1000
 
 

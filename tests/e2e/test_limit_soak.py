@@ -13,7 +13,7 @@ from node import request, wait_for
 from test_limit import KEEP_IDLE
 
 SOAK_S = float(os.environ.get("ERLMCP_SOAK_S", "5"))
-# Clients that come in a second, in all. They stay for two seconds, so twice as many are open.
+# Clients that come per second, in all. They stay for two seconds, so twice as many are open.
 COME_PER_S = int(os.environ.get("ERLMCP_SOAK_RATE", "1000"))
 STAY_S = 2.0
 COMMITS_PER_S_MAX = 10
@@ -42,8 +42,8 @@ def test_the_ledger_and_the_kernel_agree_after_many_clients_connected_and_left(n
         commits = (cluster.status(1)["applied"] - applied) / took
         come = crowd.arrivals / took
         print(
-            f"\n{took:.0f} s: {come:.0f} came a second, {crowd.refused / took:.0f} were refused a second, {crowd.cut} cut by a node; "
-            f"{min(seen[len(seen) // 2:])} to {watch.highest()} admitted of {limit}; {commits:.1f} commits a second"
+            f"\n{took:.0f} s: {come:.0f} came per second, {crowd.refused / took:.0f} were refused per second, {crowd.cut} cut by a node; "
+            f"{min(seen[len(seen) // 2:])} to {watch.highest()} admitted of {limit}; {commits:.1f} commits per second"
         )
         assert watch.highest() <= limit
         assert crowd.cut == 0, "a node closed a connection in use"
@@ -55,7 +55,7 @@ def test_the_ledger_and_the_kernel_agree_after_many_clients_connected_and_left(n
             quota = json.loads(request(f"{cluster.url(1)}/cluster/quota")[2])
             said = {node["node"]: (node["in_use"], node["granted"]) for node in quota["nodes"]}
             outside = {node: sum(1 for _, at in pairs if at == node) for node in cluster.ids()}
-            # The question itself is a connection of node 1, or of the operator beyond the limit.
+            # The server request itself is a connection of node 1, or of the operator beyond the limit.
             is_so = all(abs(said[node][0] - outside[node]) <= (node == 1) and said[node][1] >= outside[node] for node in outside)
             return (said, outside) if is_so and quota["granted"] <= limit else None
 

@@ -1,4 +1,4 @@
-"""erlmcp-load tells the truth: about a server that pauses, one that answers wrongly, and itself."""
+"""erlmcp-load tells the truth: about a server that pauses, one that responds wrongly, and itself."""
 
 import contextlib
 import json
@@ -56,10 +56,10 @@ def test_a_server_that_pauses_for_a_second_is_seen_by_every_request_that_was_due
     assert report["requests"] == 2_500 and report["server_cpu_us_per_request"] > 0, report
 
 
-def test_the_least_proxy_returns_each_answer_and_names_a_server_that_is_missing():
+def test_the_least_proxy_returns_each_response_and_names_a_server_that_is_missing():
     with serving("http") as (server, address):
         with serving("proxy", "--to", address) as (_, proxy):
-            code, report = run(f"http://{proxy}", "--connections", 20, "--rate", 500, "--duration", 1, "--expect", "faults=0")
+            code, report = run(f"http://{proxy}", "--connections", 20, "--rate", 500, "--duration", 1, "--expect", "errors=0")
             assert code == 0 and report["requests"] == 500, report
         server.kill()
         server.wait()
@@ -67,7 +67,7 @@ def test_the_least_proxy_returns_each_answer_and_names_a_server_that_is_missing(
         assert refused.returncode and f"cannot connect to {address}" in refused.stderr, refused
 
 
-def test_answers_that_belong_to_another_request_are_found():
+def test_responses_that_belong_to_another_request_are_found():
     def serve(listener):
         with listener, listener.accept()[0] as client, contextlib.suppress(ConnectionError):
             for number, line in enumerate(client.makefile()):
@@ -80,8 +80,8 @@ def test_answers_that_belong_to_another_request_are_found():
     listener = socket.create_server(("127.0.0.1", 0))
     threading.Thread(target=serve, args=(listener,), daemon=True).start()
     address = f"tcp://127.0.0.1:{listener.getsockname()[1]}"
-    code, report = run(address, "--connections", 1, "--rate", 100, "--duration", 1, "--expect", "faults=0")
-    assert code == 1 and 45 <= report["faults"]["wrong answer"] <= 55, report
+    code, report = run(address, "--connections", 1, "--rate", 100, "--duration", 1, "--expect", "errors=0")
+    assert code == 1 and 45 <= report["errors"]["wrong response"] <= 55, report
 
 
 def targets(base, node=1):
@@ -91,19 +91,19 @@ def targets(base, node=1):
 
 
 @pytest.mark.parametrize("era", ["2025-11-25", "2026-07-28"])
-def test_a_node_answers_every_request_over_all_transports(new_node, era):
+def test_a_node_responds_to_every_request_over_all_transports(new_node, era):
     node = new_node()
     node.init()
     node.start().wait_ready()
     words = ["--era", era, "--connections", 400, "--weights", "1,1,1,5", "--duration", 2]
-    code, report = run(*targets(node.base), *words, "--expect", "lost=0", "--expect", "faults=0")
+    code, report = run(*targets(node.base), *words, "--expect", "lost=0", "--expect", "errors=0")
     assert code == 0 and report["requests"] == 2_000, report
     held = {name: transport["connections"] for name, transport in report["transports"].items()}
     assert held == {"HTTP": 50, "HTTP with SSE": 50, "TCP": 250, "WebSocket": 50}
     code, said = run(targets(node.base)[3], "--era", era, "--call", "nothing")
     assert code == 3 and "error -32602" in said, "an error that does not go away is reported at once"
     for method in ["list"] + ["ping"] * (era == "2025-11-25"):
-        code, report = run(*targets(node.base), "--era", era, "--method", method, "--duration", 1, "--expect", "faults=0")
+        code, report = run(*targets(node.base), "--era", era, "--method", method, "--duration", 1, "--expect", "errors=0")
         assert code == 0 and report["requests"] == 1_000, report
 
 
@@ -114,7 +114,7 @@ def test_a_ramp_ends_at_the_first_refusal_or_counts_them(new_node):
     target = targets(node.base)[3]
     code, report = run(target, "--connections", 2_000, verb="ramp")
     assert code == 0 and report["open"] == 60 and set(report["refused"]) == {"error 50301"}, report
-    wait_for("the places are free", lambda: run(target, "--connections", 60, "--duration", 1)[0] == 0)
+    wait_for("the slots are free", lambda: run(target, "--connections", 60, "--duration", 1)[0] == 0)
     code, report = run(target, "--connections", 100, "--all", "--expect", "refused=40", verb="ramp")
     assert code == 0 and report["open"] == 60 and report["refused"] == {"error 50301": 40}, report
 
@@ -129,9 +129,9 @@ def test_four_nodes_hold_two_thousand_clients_by_the_script_for_a_hundred_thousa
     done = subprocess.run([SCRIPT, *words], env=script_environment(), capture_output=True, text=True, timeout=RUN_TIMEOUT)
     assert done.returncode == 0, done.stdout + done.stderr
     assert re.search(r"the kernel has 20\d\d established connections", done.stdout), done.stdout
-    assert "requests 3200 answered" in done.stdout and "lost     0" in done.stdout, done.stdout
+    assert "requests 3200 completed" in done.stdout and "lost     0" in done.stdout, done.stdout
     assert re.search(r"  1400 by TCP, [\d.]+ KB of the server's memory for each", done.stdout), done.stdout
-    assert "connections.make_room_idle_ms = 3600000" in done.stdout and re.search(r"with \d+ entries in the Raft log", done.stdout)
+    assert "connections.evict_idle_ms = 3600000" in done.stdout and re.search(r"with \d+ entries in the Raft log", done.stdout)
 
 
 def benchmark(*words, interrupt_at=None):
@@ -147,24 +147,24 @@ def benchmark(*words, interrupt_at=None):
     return run.returncode, said, complained
 
 
-def test_the_benchmark_writes_a_page_that_compares_the_cluster_with_the_smallest_server(tmp_path):
+def test_the_benchmark_writes_a_page_that_compares_the_cluster_with_the_baseline_server(tmp_path):
     # An interrupted run writes what it has.
     code, said, complained = benchmark("--quick", "--only", "latency,scaling", "--out", tmp_path, interrupt_at="scaling")
     assert code == 130 and "latency, 1000 clients: median" in said, said + complained
     (results,), (page,), (table,) = (list(tmp_path.glob(f"*.{kind}")) for kind in ("json", "html", "csv"))
-    figures = {(one["benchmark"], one["name"]): one for one in json.loads(results.read_text())["figures"]}
-    assert figures["latency", "failed requests"]["value"] == 0 and figures["latency", "median"]["floor"] > 0
-    assert table.read_text().count("\n") == 1 + len(figures)
+    measurements = {(one["benchmark"], one["name"]): one for one in json.loads(results.read_text())["measurements"]}
+    assert measurements["latency", "failed requests"]["value"] == 0 and measurements["latency", "median"]["floor"] > 0
+    assert table.read_text().count("\n") == 1 + len(measurements)
     # The page needs nothing else, not even JavaScript.
     text = page.read_text()
     assert not re.search(r"(src|href)=|@import|url\(", text)
     assert re.findall(r"<script[^>]*>", text) == ['<script type="application/json" id="results">']
-    assert "<svg " in text and all(f"<td>{benchmark}: {name}</td>" in text for benchmark, name in figures)
-    # The same measurements again: each figure stands beside that of the earlier run, and none has changed.
+    assert "<svg " in text and all(f"<td>{benchmark}: {name}</td>" in text for benchmark, name in measurements)
+    # The same measurements again: each metric stands beside that of the earlier run, and none has changed.
     runs = tmp_path / "runs"
     runs.write_text("\n".join(json.dumps(one) for one in json.loads(results.read_text())["runs"]))
     compared = subprocess.run([LOAD, "report", runs, "--out", tmp_path / "again", "--compare", results], capture_output=True, text=True)
-    assert compared.stdout.count(" before ") == len(figures) and "CHANGED" not in compared.stdout, compared
+    assert compared.stdout.count(" before ") == len(measurements) and "CHANGED" not in compared.stdout, compared
 
 
 def test_the_benchmark_names_what_is_wrong(tmp_path):

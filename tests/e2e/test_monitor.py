@@ -1,4 +1,4 @@
-"""Every node reports the whole cluster: the same sums everywhere, a dead node as gone, and the same figures in Prometheus.
+"""Every node reports the whole cluster: the same sums everywhere, a dead node as gone, and the same metrics in Prometheus.
 
 `ERLMCP_KILLS=20` kills a node twenty times, not once.
 """
@@ -25,7 +25,7 @@ def part(cluster, node, name):
 
 
 def send(url, count, body, headers):
-    """Sends `count` requests on one connection; the statuses of the answers. Ten thousand take a few seconds."""
+    """Sends `count` requests on one connection; the statuses of the responses. Ten thousand take a few seconds."""
     host, port = url.removeprefix("http://").split(":")
     seen = set()
     with socket.create_connection((host, int(port)), timeout=TIMEOUT) as link, link.makefile("rb") as answers:
@@ -111,7 +111,7 @@ def test_every_node_and_prometheus_report_the_number_that_the_client_counted(new
         server.wait(TIMEOUT)
 
 
-def test_each_alert_fires_when_it_should_and_names_figures_that_exist():
+def test_each_alert_fires_when_it_should_and_names_metrics_that_exist():
     done = subprocess.run([prometheus("promtool"), "test", "rules", SHIPPED / "alerts_test.yml"], capture_output=True, text=True)
     assert done.returncode == 0, done
     known = set(re.findall(r"^\| `(\w+)`", (ROOT / "docs" / "metrics.md").read_text(), re.MULTILINE))
@@ -140,7 +140,7 @@ def test_a_killed_node_is_shown_as_gone_and_no_rate_jumps_when_it_returns(new_cl
     callers = [threading.Thread(target=keep_calling, args=(node,), daemon=True) for node in cluster.ids()]
     for caller in callers:
         caller.start()
-    # Each of the four callers sends at most 200 a second, and each call is two messages. A tenth is for timers.
+    # Each of the four callers sends at most 200 per second, and each call is two messages. A tenth is for timers.
     highest = 4 * 200 * 2 * 1.1
     try:
         for kill in range(KILLS):

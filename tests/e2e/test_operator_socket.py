@@ -34,7 +34,7 @@ def ask(path, method, url, body=None):
 
 @pytest.fixture
 def full(new_node, tmp_path):
-    """A node whose clients have taken every place, and 300 more that say nothing. Its data directory has a long path."""
+    """A node whose clients have taken every slot, and 300 more that say nothing. Its data directory has a long path."""
     directory = tmp_path / ("d" * 100)
     directory.mkdir()
     limits = {"ERLMCP_CONNECTIONS_PER_NODE": "20", "ERLMCP_CONNECTIONS_GLOBAL": "20"}
@@ -51,7 +51,7 @@ def full(new_node, tmp_path):
 
 
 def pushing(port, done):
-    """500 clients a second that connect and go, until `done`."""
+    """500 clients per second that connect and go, until `done`."""
     while not done.wait(0.02):
         for client in [socket.create_connection(("127.0.0.1", port)) for _ in range(10)]:
             client.close()
@@ -100,7 +100,7 @@ def test_a_killed_node_opens_its_socket_again_and_others_may_not_use_it(new_node
     node.process.wait()
     assert path.exists()
     node.start().wait_ready()
-    wait_for("the socket answers", lambda: ask(path, "GET", "/livez")[0] == 200)
+    wait_for("the socket responds", lambda: ask(path, "GET", "/livez")[0] == 200)
     if os.geteuid() == 0 and os.path.exists("/usr/bin/python3"):
         # Somebody who gets past the modes of file and directories is turned away by the user.
         path.chmod(0o666)

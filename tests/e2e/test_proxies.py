@@ -3,7 +3,7 @@
 from node import request
 
 
-def test_an_order_is_logged_with_the_client_of_a_trusted_proxy(new_node, tmp_path):
+def test_an_admin_request_is_logged_with_the_client_of_a_trusted_proxy(new_node, tmp_path):
     node = new_node(extra_environment={"ERLMCP_HTTP_TRUSTED_PROXIES": "127.0.0.0/8, ::1"})
     node.init()
     node.start().wait_ready()

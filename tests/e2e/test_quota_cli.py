@@ -23,7 +23,7 @@ def test_the_limit_is_shown_and_set_through_any_node(new_cluster, tmp_path):
     assert [(node["node"], node["state"]) for node in first["nodes"]] == [(1, "live"), (2, "live")]
     assert first["granted"] == sum(node["granted"] for node in first["nodes"]) > 0, first
 
-    # The answer is read from the ledger that has it, so the node that took the order shows it at once.
+    # The response is read from the ledger that has it, so the node that took the request shows it at once.
     for node, limit in ((1, 50_000), (2, 40_000)):
         done = put(cluster, "--connections", str(limit), "--url", cluster.url(node))
         assert done.returncode == 0 and f"limit {limit} (was " in done.stdout, done
@@ -36,7 +36,7 @@ def test_the_limit_is_shown_and_set_through_any_node(new_cluster, tmp_path):
     assert (change["guaranteed_percent_before"], change["guaranteed_percent"]) == (100, 50)
     assert show(cluster, 2)["lease_ms"] == 8_000 and cluster.status(2)["quota"] == {"connections": 7}
     page = cluster.cli("quota", "show", "--id", "2").stdout
-    assert page.startswith("limit 7: ") and "lease 8 s, 50 % guaranteed" in page.splitlines()[0] and "WAITS BECAUSE" in page, page
+    assert page.startswith("limit 7: ") and "lease 8 s, 50 % guaranteed" in page.splitlines()[0] and "REASON" in page, page
 
     is_fresh = lambda share: 0 <= share["renewed_ago_ms"] < 10_000 and 0 < (share["expires_in_ms"] or 0) <= 31_200
     wait_for("the age and the end of each share", lambda: all(map(is_fresh, show(cluster, 2)["nodes"])))
@@ -58,11 +58,11 @@ def test_the_limit_is_shown_and_set_through_any_node(new_cluster, tmp_path):
     for words, why in refused:
         done = put(cluster, *words, "--url", cluster.url(2))
         assert done.returncode == 1 and why in done.stderr, done
-    assert show(cluster, 2)["connections"] == 7, "nothing of a refused order is done"
+    assert show(cluster, 2)["connections"] == 7, "nothing of a refused request is done"
 
     (tmp_path / "wrong").write_text("0123456789abcdef0123456789abcdef\n")
     (tmp_path / "wrong").chmod(0o600)
     done = put(cluster, "--connections", "8", "--url", cluster.url(2), "--token-file", str(tmp_path / "wrong"))
-    assert done.returncode == 1 and "answered 401" in done.stderr, done
+    assert done.returncode == 1 and "responded with 401" in done.stderr, done
     status, _, _ = request(f"{cluster.url(1)}/cluster/quota", {"connections": 8})
     assert status == 401 and show(cluster, 2)["connections"] == 7

@@ -28,4 +28,4 @@ def test_simulated_clusters_keep_the_limit_and_use_it():
 
 @pytest.mark.parametrize("broken", [["--drift-ppm", "40000"], ["--local-renewals"]])
 def test_the_simulation_finds_clocks_that_drift_too_much_and_leaders_that_renew_their_own_share(broken):
-    assert run("quota-sim", "--seeds", "0..200", "--laws-only", *broken) == 1, "it finds nothing"
+    assert run("quota-sim", "--seeds", "0..200", "--invariants-only", *broken) == 1, "it finds nothing"

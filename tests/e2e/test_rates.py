@@ -50,7 +50,7 @@ class Client:
         self.read = self.socket.makefile("rb")
 
     def statuses(self, data, count):
-        """Sends `count` requests at once; the status of each answer."""
+        """Sends `count` requests at once; the status of each response."""
         self.socket.sendall(data)
         for _ in range(count):
             status, length = int(self.read.readline().split()[1]), 0
@@ -114,7 +114,7 @@ def test_a_client_that_floods_is_limited_and_another_is_never_refused(limited, m
     assert answers[200] <= 50 * (time.monotonic() - began) + 100, answers
 
 
-def test_an_agent_with_fifty_parallel_calls_each_second_is_never_refused(limited):
+def test_an_agent_with_fifty_parallel_calls_per_second_is_never_refused(limited):
     node = limited()
     clients = [Client(node.base, "127.0.0.4") for _ in range(50)]
     for _ in range(int(SECONDS)):

@@ -1,4 +1,4 @@
-"""Removing a node while others do not answer: it succeeds, or fails with the way out, and writes continue."""
+"""Removing a node while others do not respond: it succeeds, or fails with the way out, and writes continue."""
 
 from node import wait_for
 
@@ -48,7 +48,7 @@ def test_six_nodes_two_voters_silent_a_third_node_is_removed(new_cluster, measur
     wait_for("a majority is silent", lambda: silent(cluster, leader, others))
     with measured.timed("refused_s"):
         done = cluster.cli("remove", "--id", str(quiet[0]), "--dead", "--url", cluster.url(leader))
-    assert done.returncode == 1 and "do not answer" in done.stderr, done
+    assert done.returncode == 1 and "do not respond" in done.stderr, done
     assert "Start or reconnect 1 of them" in done.stderr, done.stderr
     said = cluster.log_text(leader).splitlines()[lines:]
     assert len(said) < LINES_MAX, "\n".join(said)

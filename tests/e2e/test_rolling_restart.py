@@ -178,10 +178,10 @@ def test_a_client_that_comes_during_the_start_reads_the_instructions_of_the_upst
         return status == 200 and json.loads(text)["result"]
 
     # It refuses clients until the cluster has formed.
-    assert "be kind" in wait_for("an answer", answer)["instructions"]
+    assert "be kind" in wait_for("a response", answer)["instructions"]
 
 
-def test_an_upstream_that_never_answers_delays_readiness_for_a_limited_time(new_node, tmp_path):
+def test_an_upstream_that_never_responds_delays_readiness_for_a_limited_time(new_node, tmp_path):
     config = tmp_path / "cluster.toml"
     config.write_text(upstream("mute", "sleep 1000"))
     node = new_node(config=config, extra_environment={"ERLMCP_GATEWAY_START_WAIT_MS": "3000"})

@@ -133,7 +133,7 @@ def test_the_client_gets_what_the_upstream_offers(gateway, mode):
 
 
 @in_every_way
-def test_many_calls_at_once_each_get_their_own_answer(gateway, mode):
+def test_many_calls_at_once_each_get_their_own_response(gateway, mode):
     async def story(client):
         answers = await asyncio.gather(*(client.call_tool("add", {"a": n, "b": 1000}) for n in range(100)))
         assert [answer.structured_content["result"] for answer in answers] == [n + 1000 for n in range(100)]

@@ -1,6 +1,6 @@
-"""What belongs to a session stays with it: subscriptions, questions, tasks, and the way back to the server of a resource.
+"""What belongs to a session stays with it: subscriptions, server requests, tasks, and the way back to the server of a resource.
 
-`ERLMCP_LISTEN_S=600` lets a client listen for longer while its server is killed and others compete for places.
+`ERLMCP_LISTEN_S=600` lets a client listen for longer while its server is killed and others compete for slots.
 """
 
 import contextlib
@@ -24,7 +24,7 @@ UPSTREAM = '[[upstream]]\nname = "{name}"\ncommand = "{python}"\nargs = ["{serve
 
 
 class Session:
-    """A client with roots: it answers questions, and keeps what it is told."""
+    """A client with roots: it responds to server requests, and keeps what it is told."""
 
     def __init__(self, url):
         self.url, self.last, self.told = f"{url}/mcp", 0, queue.Queue()
@@ -56,7 +56,7 @@ class Session:
         self.last += 1
         message = {"jsonrpc": "2.0", "id": self.last, "method": method, "params": params}
         with urllib.request.urlopen(urllib.request.Request(self.url, json.dumps(message).encode(), self.headers), timeout=TIMEOUT) as answer:
-            # Questions wait for their answers, so each line counts when it comes.
+            # Server requests wait for their responses, so each line counts when it comes.
             for line in answer:
                 line = line.removeprefix(b"data: ")
                 message = json.loads(line) if line.startswith(b"{") else {}
@@ -65,7 +65,7 @@ class Session:
                     return message["result"]
                 if message:
                     self.take(message)
-        raise AssertionError(f"no answer to {method}")
+        raise AssertionError(f"no response to {method}")
 
     def call(self, tool, **members):
         return self.ask("tools/call", name=tool, arguments={}, **members)
@@ -116,7 +116,7 @@ def test_updates_come_under_the_name_that_was_subscribed_also_after_the_server_d
     assert client.next_update() == "b+memo://1"
     before = servers()
     client.call("b__die")
-    wait_for("it has died, a moment after its answer", lambda: before - servers())
+    wait_for("it has died, a moment after its response", lambda: before - servers())
     assert client.next_update() == "b+memo://1", "it may have changed while the server was away"
     client.call("b__update")
     assert client.next_update() == "b+memo://1"
@@ -154,7 +154,7 @@ def test_a_server_that_works_on_a_task_is_not_ended_as_unused(start):
 
 
 def test_a_client_that_only_listens_does_not_lose_its_server_to_another_one(start):
-    node = start(names=["a"], more="[gateway]\nchildren_max = 2\nclient_percent_max = 100\n")
+    node = start(names=["a"], more="[gateway]\nprocesses_max = 2\nclient_percent_max = 100\n")
     listener = Session(node.url)
     listener.ask("resources/subscribe", uri="memo://1")
     others = [Session(node.url) for _ in range(3)]
@@ -189,7 +189,7 @@ def test_a_listener_gets_each_change_whatever_happens_behind_the_node(start, tmp
     seed = int(os.environ.get("ERLMCP_LISTEN_SEED", "7"))
     chance, file = random.Random(seed), tmp_path / "memo"
     file.write_text("0")
-    node = start(instances, names=["a"], more="[gateway]\nchildren_max = 3\nclient_percent_max = 100\n", file=file)
+    node = start(instances, names=["a"], more="[gateway]\nprocesses_max = 3\nclient_percent_max = 100\n", file=file)
     listener = Session(node.url)
     listener.ask("resources/subscribe", uri="memo://1")
     end, changes, kills = time.monotonic() + SECONDS / 2, 0, 0

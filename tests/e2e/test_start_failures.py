@@ -68,7 +68,7 @@ def test_a_node_without_a_vote_cannot_become_the_leader(new_node):
     node.init()
     node.start().wait_ready()
     done = node.run("transfer-leader", "--to", "9")
-    assert done.returncode == 1 and "answered 409: node 9 cannot become the leader" in done.stderr, done.stderr
+    assert done.returncode == 1 and "responded with 409: node 9 cannot become the leader" in done.stderr, done.stderr
 
 
 def test_a_second_process_on_the_same_directory_is_refused(new_node, tmp_path):

@@ -16,7 +16,7 @@ NOTICE_S = 1.0
 
 
 class Prober(threading.Thread):
-    """Asks the paths again and again until one is not answered. Then it notes the time, and which of `pids` still run."""
+    """Asks the paths again and again until one gets no response. Then it notes the time, and which of `pids` still run."""
 
     def __init__(self, url, paths, pids):
         super().__init__(daemon=True)

@@ -59,7 +59,7 @@ class Machines:
         cwd = self.directory / MACHINES[machine]
         done = subprocess.run(self.words(machine, script), cwd=cwd, env=self.environment, capture_output=True, text=True, timeout=TIMEOUT, **words)
         if done.returncode != 0:
-            # Not an assertion: a node may not answer yet, and `wait_for` asks again.
+            # Not an assertion: a node may not respond yet, and `wait_for` asks again.
             raise OSError(f"{script}: {done.stdout}{done.stderr}")
         return done.stdout
 

@@ -1,4 +1,4 @@
-"""docs/tools.md: the page shows the example servers, and they answer through a node that has the configuration of the page."""
+"""docs/tools.md: the page shows the example servers, and they respond through a node that has the configuration of the page."""
 
 import os
 import re
@@ -20,7 +20,7 @@ def test_the_page_shows_the_example_files():
     assert blocks("rust") == [(ROOT / "tests/servers" / "hello-tools.rs").read_text()]
 
 
-def test_the_examples_answer_through_a_node_with_the_configuration_of_the_page(new_node, tmp_path):
+def test_the_examples_respond_through_a_node_with_the_configuration_of_the_page(new_node, tmp_path):
     (tmp_path / "tests").symlink_to(ROOT / "tests")
     (tmp_path / "target").mkdir()
     (tmp_path / "target" / "debug").symlink_to(program("hello-tools").parent)

@@ -1,4 +1,4 @@
-"""Clients that do not read their answers cannot use up the memory of the node. `ERLMCP_UNREAD_CLIENTS=300` is the full form."""
+"""Clients that do not read their responses cannot use up the memory of the node. `ERLMCP_UNREAD_CLIENTS=300` is the full form."""
 
 import json
 import os
@@ -71,7 +71,7 @@ def ask_without_reading(node):
     return own
 
 
-def test_clients_that_do_not_read_large_answers_take_a_bounded_part_of_the_memory(new_node, tmp_path):
+def test_clients_that_do_not_read_large_responses_take_a_bounded_part_of_the_memory(new_node, tmp_path):
     server = Server(("127.0.0.1", 0), Upstream)
     threading.Thread(target=server.serve_forever, daemon=True).start()
     config = tmp_path / "cluster.toml"

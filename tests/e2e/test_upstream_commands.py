@@ -109,8 +109,8 @@ def test_each_broken_upstream_is_listed_with_its_cause(new_node, tmp_path):
             "folder": (program("folder", FAKE, more='cwd = "/nonexistent"'), "working directory not found: /nonexistent"),
             "exits": (program("exits", script), "no API key"),
             "rights": (program("rights", command=mute), "program not executable: "),
-            "silent": (program("silent", "-c", "import time; time.sleep(100)"), "it has not answered yet"),
-            "chatty": (program("chatty", "-c", "print('hello'); import time; time.sleep(100)"), "it has not answered yet"),
+            "silent": (program("silent", "-c", "import time; time.sleep(100)"), "it has not responded yet"),
+            "chatty": (program("chatty", "-c", "print('hello'); import time; time.sleep(100)"), "it has not responded yet"),
             "port": (f'[[upstream]]\nname = "port"\nurl = "http://127.0.0.1:{closed.getsockname()[1]}/mcp"\n', "onnection refused"),
             "name": ('[[upstream]]\nname = "name"\nurl = "http://no-such-host.invalid/mcp"\n', "dns error"),
         }

@@ -20,12 +20,12 @@ async fn a_batch_was_refused_though_its_revision_was_agreed_on() {
     wire.send_post(&headers, &batch(&all)).await;
     server.fake.until_running(1).await;
     server.fake.gate.add_permits(1);
-    let answers = wire.answer().await.json();
-    let ids: Vec<&Value> = answers.as_array().unwrap().iter().map(|answer| &answer["id"]).collect();
+    let replies = wire.reply().await.json();
+    let ids: Vec<&Value> = replies.as_array().unwrap().iter().map(|reply| &reply["id"]).collect();
     assert_eq!(ids, [1, 2, 3, 1]);
-    assert_eq!(answers[0]["result"]["content"][0]["text"], "waited");
-    assert!(answers[2]["result"]["tools"].is_array());
-    assert_eq!(answers[3]["error"]["code"], -32_600, "its id runs already");
+    assert_eq!(replies[0]["result"]["content"][0]["text"], "waited");
+    assert!(replies[2]["result"]["tools"].is_array());
+    assert_eq!(replies[3]["error"]["code"], -32_600, "its id runs already");
     assert_eq!(wire.post(&headers, &batch(&[note])).await.status, 202);
 
     let stream = [headers[0], ("accept", "text/event-stream")];
@@ -53,9 +53,9 @@ async fn a_batch_is_bounded_and_served_whole_or_not_at_all() {
         vec![echo.clone(), initialize("2025-03-26")],
         vec![echo, "7".to_owned()],
     ] {
-        assert_eq!(wire.post(&headers, &batch(&bad)).await.fault(), (400, -32_600), "{bad:?}");
+        assert_eq!(wire.post(&headers, &batch(&bad)).await.error(), (400, -32_600), "{bad:?}");
     }
     assert_eq!(server.fake.served(), 0);
     let newer = server.session_of("2025-06-18").await;
-    assert_eq!(wire.post(&[("mcp-session-id", &newer)], &batch(&[ping])).await.fault(), (400, -32_600));
+    assert_eq!(wire.post(&[("mcp-session-id", &newer)], &batch(&[ping])).await.error(), (400, -32_600));
 }

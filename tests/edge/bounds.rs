@@ -1,7 +1,7 @@
 //! Bounds on what a message names or describes: at the bound it is taken, one byte beyond it is refused with
 //! the member, its size and the bound.
 
-use erlmcp::telemetry::metrics::Figure;
+use erlmcp::telemetry::metrics::Metric;
 use serde_json::{Value, json};
 
 use crate::fake::request;
@@ -13,8 +13,8 @@ fn text(bytes: usize) -> String {
 }
 
 async fn status_and_words(server: &Server, body: &str) -> (u16, String) {
-    let answer = server.wire().await.post(&[], body).await;
-    (answer.status, answer.json()["error"]["message"].as_str().unwrap_or_default().to_owned())
+    let reply = server.wire().await.post(&[], body).await;
+    (reply.status, reply.json()["error"]["message"].as_str().unwrap_or_default().to_owned())
 }
 
 #[tokio::test]
@@ -34,7 +34,7 @@ async fn the_description_of_a_client_is_limited_in_size() {
         }
     }
     assert_eq!(server.edge.exchange().sessions().len(), 2, "a refused initialize left a session");
-    assert_eq!(server.recorder.figures().by_label(Figure::MessagesRefused)["bad_request"], 2);
+    assert_eq!(server.recorder.metrics().by_label(Metric::MessagesRefused)["bad_request"], 2);
 }
 
 #[tokio::test]
@@ -54,9 +54,9 @@ async fn names_that_are_too_long_are_refused_before_any_provider_is_asked() {
     ];
     let mut wire = server.wire().await;
     for (method, params) in calls {
-        let answer = wire.legacy(&session, &request(1, method, &params)).await;
-        assert_eq!(answer.fault(), (200, -32602), "{method}");
-        assert!(answer.body.contains("at most 8192 are allowed"), "{method}: {answer:?}");
+        let reply = wire.legacy(&session, &request(1, method, &params)).await;
+        assert_eq!(reply.error(), (200, -32602), "{method}");
+        assert!(reply.body.contains("at most 8192 are allowed"), "{method}: {reply:?}");
     }
     assert_eq!(server.fake.served(), served, "the provider was asked");
     let subscribe = request(1, "resources/subscribe", &json!({ "uri": text(BOUND) }));
@@ -72,12 +72,12 @@ async fn a_subscription_beyond_the_sessions_limit_or_refused_is_not_kept_and_the
     assert!(wire.legacy(&session, &subscribe("test://refused")).await.json()["error"].is_object());
     assert!(server.edge.exchange().sessions().subscribed_uris().is_empty(), "what was refused is forgotten");
     for n in 0..1_000 {
-        let answer = wire.legacy(&session, &subscribe(&format!("test://{n}"))).await;
-        assert_eq!(answer.json()["result"], json!({}), "{n}");
+        let reply = wire.legacy(&session, &subscribe(&format!("test://{n}"))).await;
+        assert_eq!(reply.json()["result"], json!({}), "{n}");
     }
     let served = server.fake.served();
-    let answer = wire.legacy(&session, &subscribe("test://one-more")).await;
-    assert!(answer.body.contains("too many subscriptions"), "{answer:?}");
+    let reply = wire.legacy(&session, &subscribe("test://one-more")).await;
+    assert!(reply.body.contains("too many subscriptions"), "{reply:?}");
     assert_eq!(server.fake.served(), served, "the provider was asked");
 }
 
@@ -99,9 +99,9 @@ async fn unfinished_bodies_stay_within_the_budget_and_new_clients_are_served() {
         unfinished.push(one_byte_short(&server, BODY).await);
     }
     for wire in &mut unfinished[..2] {
-        let answer = wire.answer().await;
-        assert_eq!(answer.fault(), (408, -32600), "the oldest gives way");
-        assert!(answer.body.contains("http.bodies_bytes_max"), "{answer:?}");
+        let reply = wire.reply().await;
+        assert_eq!(reply.error(), (408, -32600), "the oldest is evicted");
+        assert!(reply.body.contains("http.bodies_bytes_max"), "{reply:?}");
     }
     // In two pieces, so that it is charged.
     let call = request(1, "tools/list", &json!({}));
@@ -116,7 +116,7 @@ async fn unfinished_bodies_stay_within_the_budget_and_new_clients_are_served() {
     );
     newcomer.send(&head).await;
     newcomer.send(last).await;
-    assert_eq!(newcomer.answer().await.status, 200);
+    assert_eq!(newcomer.reply().await.status, 200);
 }
 
 #[tokio::test]
@@ -128,6 +128,6 @@ async fn a_client_that_sends_too_much_still_gets_the_413() {
         let head = "POST /mcp HTTP/1.1\r\nhost: localhost\r\ncontent-type: application/json\r\n";
         wire.send(&format!("{head}content-length: {bytes}\r\n\r\n")).await;
         wire.send(&" ".repeat(bytes)).await;
-        assert_eq!(wire.answer().await.fault(), (413, -32600));
+        assert_eq!(wire.reply().await.error(), (413, -32600));
     }
 }

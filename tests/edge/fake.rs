@@ -12,7 +12,7 @@ use tokio::sync::{Notify, broadcast, watch};
 
 use crate::clock::TEST_TIMEOUT;
 
-const OFFERS: &str = r#"{"tools":{"listChanged":true},"prompts":{},
+const CAPABILITIES: &str = r#"{"tools":{"listChanged":true},"prompts":{},
     "resources":{"subscribe":true,"listChanged":true},"logging":{},
     "extensions":{"io.modelcontextprotocol/tasks":{}}}"#;
 
@@ -74,8 +74,9 @@ impl Fake {
         let again = json!({ "name": "wait_again", "inputSchema": {},
             "annotations": { "idempotentHint": true } });
         tools.items.push(item(ListKind::Tools, &again));
-        let offers = ServerCapabilities(RawObject::parse(OFFERS).unwrap());
-        let catalog = Catalog { offers, tools, instructions: Some("Be kind.".into()), ..Catalog::default() };
+        let capabilities = ServerCapabilities(RawObject::parse(CAPABILITIES).unwrap());
+        let catalog =
+            Catalog { capabilities, tools, instructions: Some("Be kind.".into()), ..Catalog::default() };
         Arc::new(Fake {
             catalog: watch::Sender::new(Arc::new(catalog)),
             events: broadcast::Sender::new(64),
@@ -174,7 +175,7 @@ impl Fake {
             }
             "ask" => {
                 match responder.ask("elicitation/create", Some(&raw(&json!({ "message": "?" })))).await {
-                    Ok(answer) => answer.get().to_owned(),
+                    Ok(reply) => reply.get().to_owned(),
                     Err(error) => error.to_string(),
                 }
             }
@@ -183,7 +184,7 @@ impl Fake {
                 let params = json!({ "level": "error", "data": "late" });
                 let notified = responder.notify("notifications/message", &raw(&params)).await;
                 let asked = responder.ask("elicitation/create", Some(&raw(&json!({ "message": "?" })))).await;
-                assert!(asked.is_err(), "nobody can answer");
+                assert!(asked.is_err(), "nobody can respond");
                 // An upstream's call ends here if its responder does.
                 if notified.is_err() { std::future::pending().await } else { waited }
             }

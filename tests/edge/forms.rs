@@ -1,4 +1,4 @@
-//! Answers in the form that a client takes.
+//! Responses in the form that a client takes.
 
 use serde_json::json;
 
@@ -13,9 +13,9 @@ async fn a_client_that_names_one_type_in_accept_got_406() {
     let server = Server::start().await;
     let mut wire = server.wire().await;
     for accept in ["application/json", "application/*", "application/json, text/event-stream;q=0"] {
-        let answer = wire.post(&[("accept", accept)], &initialize("2025-11-25")).await;
-        assert_eq!((answer.status, answer.header("content-type")), (200, JSON), "{accept}");
-        let session = answer.header("mcp-session-id").unwrap().to_owned();
+        let reply = wire.post(&[("accept", accept)], &initialize("2025-11-25")).await;
+        assert_eq!((reply.status, reply.header("content-type")), (200, JSON), "{accept}");
+        let session = reply.header("mcp-session-id").unwrap().to_owned();
         let headers = [("mcp-session-id", session.as_str()), ("accept", accept)];
         let progress = wire.post(&headers, &call(1, "progress", &json!({ "count": 100 }))).await;
         assert_eq!(progress.json()["result"]["content"][0]["text"], "progressed");
@@ -37,7 +37,7 @@ async fn a_client_that_names_one_type_in_accept_got_406() {
         assert!(wire.event().await.unwrap().json()[member].is_object(), "{body}");
         assert_eq!(wire.event().await, None);
     }
-    assert_eq!(wire.post(&headers, "{").await.fault(), (400, -32_700));
+    assert_eq!(wire.post(&headers, "{").await.error(), (400, -32_700));
 }
 
 #[tokio::test]
@@ -47,12 +47,12 @@ async fn a_modern_client_that_takes_one_type_gets_that_one() {
     let progress = modern::tool("progress", json!({ "count": 100 }));
     let mut headers = modern::headers("tools/call", Some("progress"));
     headers.push(("accept", "application/json"));
-    let answer = wire.post(&headers, &modern::body("tools/call", progress)).await;
-    assert_eq!(answer.json()["result"]["content"][0]["text"], "progressed");
+    let reply = wire.post(&headers, &modern::body("tools/call", progress)).await;
+    assert_eq!(reply.json()["result"]["content"][0]["text"], "progressed");
     let mut headers = modern::headers("subscriptions/listen", None);
     headers.push(("accept", "application/json"));
     let refused = wire.post(&headers, &modern::body("subscriptions/listen", json!({}))).await;
-    assert_eq!((refused.fault(), &refused.json()["id"]), ((406, -32_600), &json!("q")));
+    assert_eq!((refused.error(), &refused.json()["id"]), ((406, -32_600), &json!("q")));
     let mut headers = modern::headers("tools/list", None);
     headers.push(("accept", "text/event-stream"));
     wire.send_post(&headers, &modern::body("tools/list", json!({}))).await;

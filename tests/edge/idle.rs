@@ -28,7 +28,7 @@ async fn closed_after(server: &Server, method: &str, path: &str, body: &str) -> 
     );
     let start_ms = monotonic_ms();
     wire.send(&head).await;
-    wire.answer().await;
+    wire.reply().await;
     wire.closed().await;
     Duration::from_millis(monotonic_ms() - start_ms)
 }

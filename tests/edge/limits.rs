@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use erlmcp::telemetry::metrics::Figure;
+use erlmcp::telemetry::metrics::Metric;
 use serde_json::json;
 
 use crate::fake::{call, until};
@@ -21,18 +21,18 @@ async fn a_body_may_have_the_limit_and_not_one_byte_more() {
     for (size, status) in [(1023, 200), (1024, 200), (1025, 413), (1 << 20, 413)] {
         let mut wire = server.wire().await;
         wire.send_post(&[], "").await;
-        wire.answer().await;
+        wire.reply().await;
         let body = padded(size);
         let head = "POST /mcp HTTP/1.1\r\nhost: localhost\r\ncontent-type: application/json\r\n";
         wire.send(&format!("{head}content-length: {size}\r\n\r\n")).await;
         // An oversize body may be refused before it was sent.
         let _ = wire.try_send(body.as_bytes()).await;
-        assert_eq!(wire.answer().await.status, status, "{size} bytes, announced");
+        assert_eq!(wire.reply().await.status, status, "{size} bytes, announced");
 
         let mut wire = server.wire().await;
         wire.send(&format!("{head}transfer-encoding: chunked\r\n\r\n{size:x}\r\n")).await;
         let _ = wire.try_send(format!("{body}\r\n0\r\n\r\n").as_bytes()).await;
-        assert_eq!(wire.answer().await.status, status, "{size} bytes, in chunks");
+        assert_eq!(wire.reply().await.status, status, "{size} bytes, in chunks");
     }
     assert_eq!(server.wire().await.post(&[], &initialize("2025-11-25")).await.status, 200);
 }
@@ -44,7 +44,7 @@ async fn an_oversize_body_is_refused_although_it_never_ends() {
     wire.send("POST /mcp HTTP/1.1\r\nhost: localhost\r\ncontent-type: application/json\r\n").await;
     wire.send("transfer-encoding: chunked\r\n\r\n1000\r\n").await;
     let _ = wire.try_send(&[b' '; 0x1000]).await;
-    assert_eq!(wire.answer().await.fault(), (413, -32_600));
+    assert_eq!(wire.reply().await.error(), (413, -32_600));
 }
 
 #[tokio::test]
@@ -83,7 +83,7 @@ async fn a_client_that_never_finishes_its_body_gets_an_error_and_is_disconnected
     let mut wire = server.wire().await;
     wire.send("POST /mcp HTTP/1.1\r\nhost: localhost\r\ncontent-type: application/json\r\n").await;
     wire.send("content-length: 100\r\n\r\n{").await;
-    assert_eq!(wire.answer().await.fault(), (408, -32_600));
+    assert_eq!(wire.reply().await.error(), (408, -32_600));
     wire.closed().await;
 }
 
@@ -108,13 +108,13 @@ async fn one_connection_above_the_limit_is_refused_with_a_time_to_retry() {
     for wire in [&mut first, &mut second] {
         assert_eq!(wire.post(&[], &initialize("2025-11-25")).await.status, 200);
     }
-    assert_eq!(server.total(Figure::ConnectionsOpen), 2);
+    assert_eq!(server.total(Metric::ConnectionsOpen), 2);
     let mut third = server.wire().await;
     let refused = third.post(&[], &initialize("2025-11-25")).await;
-    assert_eq!((refused.fault(), refused.header("retry-after").is_some()), ((503, 50_301), true));
+    assert_eq!((refused.error(), refused.header("retry-after").is_some()), ((503, 50_301), true));
     third.closed().await;
     drop(first);
-    until("its slot is free", || server.total(Figure::ConnectionsOpen) == 1).await;
+    until("its slot is free", || server.total(Metric::ConnectionsOpen) == 1).await;
     assert_eq!(server.wire().await.post(&[], &initialize("2025-11-25")).await.status, 200);
     assert_eq!(second.post(&[], &initialize("2025-11-25")).await.status, 200);
 }
@@ -128,9 +128,9 @@ async fn pipelined_requests_are_answered_in_order() {
         wire.send_post(&[("mcp-session-id", &session)], &call(id, "echo", &json!({}))).await;
     }
     for id in 1..=MANY {
-        assert_eq!(wire.answer().await.json()["id"], id);
+        assert_eq!(wire.reply().await.json()["id"], id);
     }
-    assert_eq!((server.total(Figure::MessagesReceived), server.total(Figure::RequestsFailed)), (MANY + 1, 0));
+    assert_eq!((server.total(Metric::MessagesReceived), server.total(Metric::RequestsFailed)), (MANY + 1, 0));
 }
 
 #[tokio::test]
@@ -148,7 +148,7 @@ async fn a_drain_lets_running_requests_finish_and_closes_the_rest() {
     idle.closed().await;
     assert_eq!(own.event().await, None, "a standing stream held the drain up");
     server.fake.gate.add_permits(1);
-    assert_eq!(busy.answer().await.status, 200);
+    assert_eq!(busy.reply().await.status, 200);
     (&mut server.serving).await.unwrap();
 }
 
@@ -173,9 +173,9 @@ async fn a_request_that_outlasts_a_drain_is_answered_before_its_connection_close
     server.fake.until_running(2).await;
     server.stop.cancel();
     for (mut wire, outcome) in [(busy, "its outcome is unknown"), (again, "it is safe to repeat")] {
-        let answer = wire.answer().await;
+        let reply = wire.reply().await;
         let said = format!("the node is stopping and tools/call has not ended; {outcome}");
-        assert_eq!(answer.json()["error"]["message"], said);
+        assert_eq!(reply.json()["error"]["message"], said);
     }
     (&mut server.serving).await.unwrap();
 }

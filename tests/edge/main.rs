@@ -12,6 +12,7 @@ mod bounds;
 #[path = "../common/clock.rs"]
 mod clock;
 mod draining;
+mod eviction;
 mod fake;
 mod forms;
 mod full;
@@ -25,7 +26,6 @@ mod parked;
 mod proxies;
 mod rates;
 mod refusals;
-mod room;
 mod server;
 mod sessions;
 mod stopping;

@@ -7,7 +7,7 @@ use erlmcp::mcp::{Event, TaskName};
 use serde_json::{Value, json};
 
 use crate::server::Server;
-use crate::wire::{Answer, Wire};
+use crate::wire::{Reply, Wire};
 
 const VERSION: &str = "2026-07-28";
 
@@ -39,9 +39,9 @@ pub async fn send(wire: &mut Wire, method: &str, params: Value) {
     wire.send_post(&headers(method, name.as_deref()), &body(method, params)).await;
 }
 
-pub async fn ask(wire: &mut Wire, method: &str, params: Value) -> Answer {
+pub async fn ask(wire: &mut Wire, method: &str, params: Value) -> Reply {
     send(wire, method, params).await;
-    wire.answer().await
+    wire.reply().await
 }
 
 pub fn tool(name: &str, arguments: Value) -> Value {
@@ -52,9 +52,9 @@ pub fn tool(name: &str, arguments: Value) -> Value {
 async fn discover_list_and_call_need_no_session() {
     let server = Server::start().await;
     let mut wire = server.wire().await;
-    let answer = ask(&mut wire, "server/discover", json!({})).await;
-    assert_eq!(answer.header("mcp-session-id"), None);
-    let result = answer.json()["result"].clone();
+    let reply = ask(&mut wire, "server/discover", json!({})).await;
+    assert_eq!(reply.header("mcp-session-id"), None);
+    let result = reply.json()["result"].clone();
     assert_eq!(result["supportedVersions"], json!([VERSION]));
     assert_eq!(result["resultType"], "complete");
     assert_eq!(result["capabilities"]["tools"]["listChanged"], true);
@@ -71,14 +71,14 @@ async fn discover_list_and_call_need_no_session() {
 }
 
 #[tokio::test]
-async fn a_list_that_has_changed_is_shown_and_each_answer_has_its_own_id() {
+async fn a_list_that_has_changed_is_shown_and_each_response_has_its_own_id() {
     let server = Server::start().await;
     let (session, mut wire) = (server.session().await, server.wire().await);
     let mut named = async |name: &str, id: u64| {
         let legacy = json!({ "jsonrpc": "2.0", "id": id, "method": "tools/list" }).to_string();
-        let answers = [ask(&mut wire, "tools/list", json!({})).await, wire.legacy(&session, &legacy).await];
-        assert_eq!(answers[1].json()["id"], id);
-        answers.iter().all(|answer| answer.json()["result"]["tools"][0]["name"] == name)
+        let replies = [ask(&mut wire, "tools/list", json!({})).await, wire.legacy(&session, &legacy).await];
+        assert_eq!(replies[1].json()["id"], id);
+        replies.iter().all(|reply| reply.json()["result"]["tools"][0]["name"] == name)
     };
     assert!(named("echo", 1).await && named("echo", 2).await);
     server.fake.offer_tools([json!({ "name": "new", "inputSchema": { "type": "object" } })].into_iter());
@@ -104,8 +104,8 @@ async fn removed_unknown_and_unoffered_methods_are_404() {
     ] {
         let params = json!({ "uri": "test://one" });
         wire.send_post(&headers(method, None), &body(method, params)).await;
-        let answer = wire.answer().await;
-        assert_eq!((answer.fault(), &answer.json()["id"]), ((404, -32_601), &json!("q")), "{method}");
+        let reply = wire.reply().await;
+        assert_eq!((reply.error(), &reply.json()["id"]), ((404, -32_601), &json!("q")), "{method}");
     }
 }
 
@@ -125,8 +125,8 @@ async fn each_missing_or_differing_header_has_its_code() {
         (vec![version, ("mcp-method", "tools/call")], &called),
         (vec![version, ("mcp-method", "tools/call"), ("mcp-name", "other")], &called),
     ] {
-        let answer = wire.post(&sent, body).await;
-        assert_eq!((answer.fault(), &answer.json()["id"]), ((400, -32_020), &json!("q")), "{sent:?}");
+        let reply = wire.post(&sent, body).await;
+        assert_eq!((reply.error(), &reply.json()["id"]), ((400, -32_020), &json!("q")), "{sent:?}");
     }
     assert_eq!(wire.post(&headers("tools/call", Some("  echo ")), &called).await.status, 200);
 }
@@ -149,14 +149,14 @@ async fn a_malformed_claim_is_an_error_and_never_another_era() {
         (json!([1]), -32_602),
         (json!({ version: "v999", capabilities: {} }), -32_020),
     ] {
-        let answer = wire.post(&headers("tools/list", None), &with_meta(meta.clone())).await;
-        assert_eq!((answer.fault(), answer.json()["id"].as_u64()), ((400, code), Some(1)), "{meta}");
+        let reply = wire.post(&headers("tools/list", None), &with_meta(meta.clone())).await;
+        assert_eq!((reply.error(), reply.json()["id"].as_u64()), ((400, code), Some(1)), "{meta}");
     }
     let unknown = with_meta(json!({ version: "v999", capabilities: {} }));
     let sent = [("mcp-protocol-version", "v999"), ("mcp-method", "tools/list")];
-    let answer = wire.post(&sent, &unknown).await;
-    assert_eq!(answer.fault(), (400, -32_022));
-    assert_eq!(answer.json()["error"]["data"], json!({ "supported": [VERSION], "requested": "v999" }));
+    let reply = wire.post(&sent, &unknown).await;
+    assert_eq!(reply.error(), (400, -32_022));
+    assert_eq!(reply.json()["error"]["data"], json!({ "supported": [VERSION], "requested": "v999" }));
 }
 
 #[tokio::test]
@@ -165,10 +165,10 @@ async fn annotated_parameters_must_be_in_the_headers() {
     let mut wire = server.wire().await;
     let called = body("tools/call", tool("region", json!({ "region": "Hello" })));
     let mut sent = headers("tools/call", Some("region"));
-    assert_eq!(wire.post(&sent, &called).await.fault(), (400, -32_020));
+    assert_eq!(wire.post(&sent, &called).await.error(), (400, -32_020));
     sent.push(("Mcp-Param-Region", "=?base64?SGVsbG8=?="));
     // It gets through to the provider, which knows no such tool.
-    assert_eq!(wire.post(&sent, &called).await.fault(), (200, -32_602));
+    assert_eq!(wire.post(&sent, &called).await.error(), (200, -32_602));
     let mut sent = headers("tools/call", Some("params"));
     sent.push(("Mcp-Param-Other", "x"));
     let passed = wire.post(&sent, &body("tools/call", tool("params", json!({})))).await;
@@ -180,14 +180,14 @@ async fn methods_of_sessions_are_not_allowed_and_notifications_are_accepted() {
     let server = Server::start().await;
     let mut wire = server.wire().await;
     for method in ["GET", "DELETE"] {
-        let answer = wire.other(method, &[("mcp-protocol-version", VERSION)]).await;
-        assert_eq!((answer.status, answer.header("allow")), (405, Some("POST, OPTIONS")), "{method}");
+        let reply = wire.other(method, &[("mcp-protocol-version", VERSION)]).await;
+        assert_eq!((reply.status, reply.header("allow")), (405, Some("POST, OPTIONS")), "{method}");
     }
     let version = [("mcp-protocol-version", VERSION)];
     let cancelled = r#"{"jsonrpc":"2.0","method":"notifications/cancelled","params":{"requestId":1}}"#;
     assert_eq!(wire.post(&version, cancelled).await.status, 202);
     let response = r#"{"jsonrpc":"2.0","id":1,"result":{}}"#;
-    assert_eq!(wire.post(&version, response).await.fault(), (400, -32_600));
+    assert_eq!(wire.post(&version, response).await.error(), (400, -32_600));
 }
 
 #[tokio::test]
@@ -206,7 +206,7 @@ async fn messages_before_the_result_make_a_stream_without_ids() {
 }
 
 #[tokio::test]
-async fn a_client_that_names_streams_first_gets_a_stream_and_faults_keep_their_status() {
+async fn a_client_that_names_streams_first_gets_a_stream_and_errors_keep_their_status() {
     let server = Server::start().await;
     let mut wire = server.wire().await;
     for (accept, is_stream) in [
@@ -224,7 +224,7 @@ async fn a_client_that_names_streams_first_gets_a_stream_and_faults_keep_their_s
             assert_eq!(wire.event().await.unwrap().json()["result"]["echo"], json!({ "a": 1 }), "{accept}");
             assert_eq!(wire.event().await, None);
         } else {
-            assert_eq!(wire.answer().await.header("content-type"), Some("application/json"), "{accept}");
+            assert_eq!(wire.reply().await.header("content-type"), Some("application/json"), "{accept}");
         }
     }
     for method in ["tools/list", "server/discover"] {
@@ -237,15 +237,15 @@ async fn a_client_that_names_streams_first_gets_a_stream_and_faults_keep_their_s
     }
     let mut headers = headers("nonsense", None);
     headers.push(("accept", "text/event-stream, application/json"));
-    assert_eq!(wire.post(&headers, &body("nonsense", json!({}))).await.fault(), (404, -32601));
+    assert_eq!(wire.post(&headers, &body("nonsense", json!({}))).await.error(), (404, -32601));
 }
 
 #[tokio::test]
 async fn no_log_without_a_level_and_none_below_it() {
     let server = Server::start().await;
     let mut wire = server.wire().await;
-    let answer = ask(&mut wire, "tools/call", tool("log", json!({}))).await;
-    assert_eq!(answer.json()["result"]["content"][0]["text"], "logged");
+    let reply = ask(&mut wire, "tools/call", tool("log", json!({}))).await;
+    assert_eq!(reply.json()["result"]["content"][0]["text"], "logged");
     let mut params = tool("log", json!({}));
     params["_meta"] = json!({ "io.modelcontextprotocol/logLevel": "info" });
     send(&mut wire, "tools/call", params).await;
@@ -289,9 +289,9 @@ async fn a_call_without_a_reader_runs_to_its_end() {
 #[tokio::test]
 async fn a_request_is_answered_at_its_deadline() {
     let server = Server::with(|config| config.http.request_timeout_ms = 50).await;
-    let answer = ask(&mut server.wire().await, "tools/call", tool("wait", json!({}))).await;
-    assert_eq!(answer.fault(), (200, -32_603));
-    assert_eq!(answer.json()["error"]["data"]["timeoutMs"], 50);
+    let reply = ask(&mut server.wire().await, "tools/call", tool("wait", json!({}))).await;
+    assert_eq!(reply.error(), (200, -32_603));
+    assert_eq!(reply.json()["error"]["data"]["timeoutMs"], 50);
     server.fake.until_running(0).await;
 }
 
@@ -326,15 +326,12 @@ async fn progress_extends_the_deadline_no_longer_than_the_longest_time() {
 }
 
 #[tokio::test]
-async fn a_result_with_line_breaks_is_passed_on_whole() {
+async fn a_result_with_line_breaks_is_forwarded_whole() {
     let server = Server::start().await;
-    let answer = ask(&mut server.wire().await, "resources/read", json!({ "uri": "test://one" })).await;
-    assert_eq!(answer.json()["result"]["contents"], json!([]));
-    let answer = ask(&mut server.wire().await, "resources/read", json!({ "uri": "test://no" })).await;
-    assert_eq!(
-        (answer.fault(), &answer.json()["error"]["data"]["uri"]),
-        ((200, -32_602), &json!("test://no"))
-    );
+    let reply = ask(&mut server.wire().await, "resources/read", json!({ "uri": "test://one" })).await;
+    assert_eq!(reply.json()["result"]["contents"], json!([]));
+    let reply = ask(&mut server.wire().await, "resources/read", json!({ "uri": "test://no" })).await;
+    assert_eq!((reply.error(), &reply.json()["error"]["data"]["uri"]), ((200, -32_602), &json!("test://no")));
 }
 
 fn tag(message: &Value) -> &Value {
@@ -371,7 +368,7 @@ async fn a_listener_is_acknowledged_first_and_gets_only_the_requested_changes() 
     assert_eq!((&message["params"]["uri"], tag(&message)), (&json!("test://one"), &json!("q")));
     for task in ["t2", "t1"] {
         server.fake.emit(Event::TaskChanged {
-            task: TaskName { upstream: "fake".into(), own: task.into() },
+            task: TaskName { upstream: "fake".into(), upstream_id: task.into() },
             method: "notifications/tasks".into(),
             params: erlmcp::mcp::raw(&json!({ "taskId": task, "_meta": { "a": 1 } })),
         });
@@ -435,12 +432,12 @@ async fn the_number_of_listeners_is_limited_and_their_slots_are_reused() {
     first.stream().await;
     first.message().await.unwrap();
     let refused = ask(&mut server.wire().await, "subscriptions/listen", listen()).await;
-    assert_eq!((refused.fault(), refused.header("retry-after").is_some()), ((503, 50_303), true));
+    assert_eq!((refused.error(), refused.header("retry-after").is_some()), ((503, 50_303), true));
     let many: Vec<_> = (0..1_001).map(|n| n.to_string()).collect();
     let many = json!({ "notifications": { "resourceSubscriptions": many } });
     for bad in [many, json!({}), json!({ "notifications": { "toolsListChanged": 1 } })] {
-        let answer = ask(&mut server.wire().await, "subscriptions/listen", bad.clone()).await;
-        assert_eq!(answer.fault(), (400, -32_602), "{bad}");
+        let reply = ask(&mut server.wire().await, "subscriptions/listen", bad.clone()).await;
+        assert_eq!(reply.error(), (400, -32_602), "{bad}");
     }
     drop(first);
     loop {

@@ -48,10 +48,10 @@ async fn a_request_is_answered_wherever_its_client_pauses() {
     let all = (0..request.len()).step_by(2).map(async |at| {
         let mut wire = server.wire().await;
         wire.send(&format!("{LIVEZ}{}", &request[..at])).await;
-        assert_eq!(wire.answer().await.status, 200);
+        assert_eq!(wire.reply().await.status, 200);
         sleep(PAUSE).await;
         wire.send(&request[at..]).await;
-        assert_eq!(wire.answer().await.body, "hello", "paused after {at} bytes");
+        assert_eq!(wire.reply().await.body, "hello", "paused after {at} bytes");
     });
     futures_util::future::join_all(all).await;
 }
@@ -61,7 +61,7 @@ async fn parking_does_not_extend_the_time_for_headers() {
     let server = Server::with(|config| config.http.header_timeout_ms = 1_500).await;
     let mut wire = server.wire().await;
     wire.send(LIVEZ).await;
-    wire.answer().await;
+    wire.reply().await;
     wire.send(&LIVEZ[..20]).await;
     wire.closed().await;
 }
@@ -73,7 +73,7 @@ async fn a_request_that_was_sent_during_a_parked_stream_is_answered_after_it() {
     sleep(PAUSE).await;
     wire.send(LIVEZ).await;
     finish(&server, &mut wire, 1, 1).await;
-    assert_eq!(wire.answer().await.body, "ok\n");
+    assert_eq!(wire.reply().await.body, "ok\n");
 }
 
 #[tokio::test]

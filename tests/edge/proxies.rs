@@ -16,9 +16,9 @@ async fn behind_proxies(connections_max: u32) -> Server {
 async fn client(wire: &mut Wire, lines: &[&str]) -> String {
     let lines: String = lines.iter().map(|line| format!("X-Forwarded-For: {line}\r\n")).collect();
     wire.send(&format!("GET /cluster/client HTTP/1.1\r\nhost: localhost\r\n{lines}\r\n")).await;
-    let answer = wire.answer().await;
-    assert_eq!(answer.status, 200, "{answer:?}");
-    answer.body
+    let reply = wire.reply().await;
+    assert_eq!(reply.status, 200, "{reply:?}");
+    reply.body
 }
 
 #[tokio::test]

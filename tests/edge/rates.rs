@@ -1,6 +1,6 @@
-//! Clients that send too fast: each refused message has an answer, and the client goes on.
+//! Clients that send too fast: each refused message has a response, and the client goes on.
 
-use erlmcp::telemetry::metrics::Figure;
+use erlmcp::telemetry::metrics::Metric;
 use serde_json::json;
 
 use crate::fake::in_time;
@@ -19,10 +19,10 @@ async fn a_client_that_sends_too_fast_gets_an_error_for_each_message_and_keeps_i
     let mut refused = 0;
     // The rate is in real time: the slower the machine, the more messages are let through in between.
     for id in 0..1_000 {
-        let answer = wire.legacy(&session, &ping(id)).await;
-        assert_eq!((answer.status, &answer.json()["id"]), (200, &json!(id)));
-        if answer.json()["error"].is_object() {
-            let error = &answer.json()["error"];
+        let reply = wire.legacy(&session, &ping(id)).await;
+        assert_eq!((reply.status, &reply.json()["id"]), (200, &json!(id)));
+        if reply.json()["error"].is_object() {
+            let error = &reply.json()["error"];
             assert_eq!(error["code"], 42_906);
             assert!(error["message"].as_str().unwrap().contains("limits.messages_per_second"), "{error}");
             assert!((1..=1_001).contains(&error["data"]["retryAfterMs"].as_u64().unwrap()), "{error}");
@@ -36,14 +36,14 @@ async fn a_client_that_sends_too_fast_gets_an_error_for_each_message_and_keeps_i
     // Without a session, the HTTP status is 429 as well.
     let first_refusal = async {
         loop {
-            let answer = ask(&mut wire, "tools/call", tool("echo", json!({}))).await;
-            if answer.json()["error"].is_object() {
-                return answer;
+            let reply = ask(&mut wire, "tools/call", tool("echo", json!({}))).await;
+            if reply.json()["error"].is_object() {
+                return reply;
             }
         }
     };
-    let answer = in_time("a refusal", first_refusal).await;
-    assert_eq!(answer.fault(), (429, 42_906));
-    assert!(answer.header("retry-after").is_some());
-    assert_eq!(server.recorder.figures().by_label(Figure::MessagesRefused)["too_fast"], refused + 1);
+    let reply = in_time("a refusal", first_refusal).await;
+    assert_eq!(reply.error(), (429, 42_906));
+    assert!(reply.header("retry-after").is_some());
+    assert_eq!(server.recorder.metrics().by_label(Metric::MessagesRefused)["too_fast"], refused + 1);
 }

@@ -16,27 +16,27 @@ async fn foreign_hosts_and_origins_are_refused_and_others_are_not() {
         [("host", "localhost"), ("origin", "http://evil.example.com")],
         [("host", "localhost"), ("origin", "null")],
     ] {
-        let answer = wire.post(&bad, &hello).await;
-        assert_eq!(answer.fault(), (403, -32_600), "{bad:?}");
-        assert_eq!(answer.json().get("id"), None);
-        assert_eq!(answer.header("access-control-allow-origin"), None);
+        let reply = wire.post(&bad, &hello).await;
+        assert_eq!(reply.error(), (403, -32_600), "{bad:?}");
+        assert_eq!(reply.json().get("id"), None);
+        assert_eq!(reply.header("access-control-allow-origin"), None);
     }
     for good in [
         [("host", "localhost:1"), ("origin", "http://localhost:3000")],
         [("host", "mcp.example.com"), ("origin", "https://app.example.com")],
         [("host", "[::1]:8080"), ("origin", "http://127.0.0.1")],
     ] {
-        let answer = wire.post(&good, &hello).await;
-        assert_eq!(answer.status, 200, "{good:?}");
-        assert_eq!(answer.header("access-control-allow-origin"), Some(good[1].1));
-        assert!(answer.header("access-control-expose-headers").unwrap().contains("Mcp-Session-Id"));
-        assert_eq!(answer.header("vary"), Some("Origin"));
+        let reply = wire.post(&good, &hello).await;
+        assert_eq!(reply.status, 200, "{good:?}");
+        assert_eq!(reply.header("access-control-allow-origin"), Some(good[1].1));
+        assert!(reply.header("access-control-expose-headers").unwrap().contains("Mcp-Session-Id"));
+        assert_eq!(reply.header("vary"), Some("Origin"));
     }
     assert_eq!(server.fake.served(), 0);
 }
 
 #[tokio::test]
-async fn pages_of_allowed_origins_get_an_answer_to_their_preflight_request() {
+async fn pages_of_allowed_origins_get_a_response_to_their_preflight_request() {
     let server = Server::start().await;
     let mut wire = server.wire().await;
     let asked = [
@@ -44,11 +44,11 @@ async fn pages_of_allowed_origins_get_an_answer_to_their_preflight_request() {
         ("access-control-request-method", "POST"),
         ("access-control-request-headers", "content-type, mcp-param-region"),
     ];
-    let answer = wire.other("OPTIONS", &asked).await;
-    assert_eq!(answer.status, 204);
-    assert_eq!(answer.header("access-control-allow-methods"), Some("GET, POST, DELETE, OPTIONS"));
-    assert_eq!(answer.header("access-control-allow-headers"), Some("content-type, mcp-param-region"));
-    assert_eq!(answer.header("access-control-allow-origin"), Some("http://localhost:3000"));
+    let reply = wire.other("OPTIONS", &asked).await;
+    assert_eq!(reply.status, 204);
+    assert_eq!(reply.header("access-control-allow-methods"), Some("GET, POST, DELETE, OPTIONS"));
+    assert_eq!(reply.header("access-control-allow-headers"), Some("content-type, mcp-param-region"));
+    assert_eq!(reply.header("access-control-allow-origin"), Some("http://localhost:3000"));
     assert_eq!(wire.other("OPTIONS", &[("origin", "http://evil.example.com")]).await.status, 403);
 }
 
@@ -57,9 +57,9 @@ async fn other_methods_are_not_allowed() {
     let server = Server::start().await;
     let mut wire = server.wire().await;
     for method in ["PUT", "PATCH", "TRACE"] {
-        let answer = wire.other(method, &[]).await;
-        assert_eq!(answer.fault(), (405, -32_600), "{method}");
-        assert_eq!(answer.header("allow"), Some("GET, POST, DELETE, OPTIONS"));
+        let reply = wire.other(method, &[]).await;
+        assert_eq!(reply.error(), (405, -32_600), "{method}");
+        assert_eq!(reply.header("allow"), Some("GET, POST, DELETE, OPTIONS"));
     }
 }
 
@@ -69,14 +69,14 @@ async fn a_trailing_slash_is_accepted_and_unknown_paths_name_the_endpoint() {
     let mut wire = server.wire().await;
     for path in ["/", "/nowhere", "/mcp/x", "/sse"] {
         wire.send(&format!("GET {path} HTTP/1.1\r\nhost: localhost\r\n\r\n")).await;
-        let answer = wire.answer().await;
-        assert!(answer.status == 404 && answer.body.contains(" /mcp\n"), "{path}: {answer:?}");
+        let reply = wire.reply().await;
+        assert!(reply.status == 404 && reply.body.contains(" /mcp\n"), "{path}: {reply:?}");
     }
     let hello = initialize("2025-11-25");
     for body in [hello.clone(), format!("\u{feff}{hello}")] {
         let head = "POST /mcp/ HTTP/1.1\r\nhost: localhost\r\ncontent-type: application/json\r\n";
         wire.send(&format!("{head}content-length: {}\r\n\r\n{body}", body.len())).await;
-        assert_eq!(wire.answer().await.status, 200);
+        assert_eq!(wire.reply().await.status, 200);
     }
 }
 
@@ -86,11 +86,11 @@ async fn content_type_and_accept_are_checked() {
     let mut wire = server.wire().await;
     let hello = initialize("2025-11-25");
     for bad in ["text/plain", "application/jsonx", "-"] {
-        assert_eq!(wire.post(&[("content-type", bad)], &hello).await.fault(), (415, -32_600), "{bad}");
+        assert_eq!(wire.post(&[("content-type", bad)], &hello).await.error(), (415, -32_600), "{bad}");
     }
-    assert_eq!(wire.post(&[("content-encoding", "gzip")], &hello).await.fault(), (415, -32_600));
+    assert_eq!(wire.post(&[("content-encoding", "gzip")], &hello).await.error(), (415, -32_600));
     for bad in ["text/html", "application/xml, text/plain", "application/json;q=0"] {
-        assert_eq!(wire.post(&[("accept", bad)], &hello).await.fault(), (406, -32_600), "{bad}");
+        assert_eq!(wire.post(&[("accept", bad)], &hello).await.error(), (406, -32_600), "{bad}");
     }
     for good in ["*/*", "-", "Application/JSON;q=0.9, text/*", "application/*,text/event-stream"] {
         assert_eq!(wire.post(&[("accept", good)], &hello).await.status, 200, "{good}");
@@ -98,7 +98,7 @@ async fn content_type_and_accept_are_checked() {
     assert_eq!(wire.post(&[("content-type", "Application/Json; charset=utf-8")], &hello).await.status, 200);
     let session = server.session().await;
     let json_only = [("mcp-session-id", session.as_str()), ("accept", "application/json")];
-    assert_eq!(wire.other("GET", &json_only).await.fault(), (406, -32_600));
+    assert_eq!(wire.other("GET", &json_only).await.error(), (406, -32_600));
 }
 
 #[tokio::test]
@@ -130,10 +130,10 @@ async fn malformed_messages_have_their_codes_and_the_connection_goes_on() {
         ),
         (r#"{"jsonrpc":"2.0","id":1,"method":"x","params":{"_meta":{"a":1,"a":2}}}"#, -32_602, json!(1)),
     ] {
-        let answer = wire.legacy(&session, body).await;
+        let reply = wire.legacy(&session, body).await;
         let shown = &body[..body.len().min(80)];
-        assert_eq!(answer.fault(), (400, code), "{shown}");
-        assert_eq!(answer.json()["id"], id, "{shown}");
+        assert_eq!(reply.error(), (400, code), "{shown}");
+        assert_eq!(reply.json()["id"], id, "{shown}");
     }
     assert_eq!(wire.legacy(&session, &call(2, "echo", &json!({}))).await.status, 200);
 }
@@ -150,7 +150,7 @@ async fn bytes_that_are_not_utf8_are_refused() {
     );
     wire.send(&head).await;
     wire.try_send(body).await.unwrap();
-    assert_eq!(wire.answer().await.fault(), (400, -32_700));
+    assert_eq!(wire.reply().await.error(), (400, -32_700));
     assert_eq!(wire.post(&[], &initialize("2025-11-25")).await.status, 200);
 }
 
@@ -159,12 +159,12 @@ async fn a_header_of_an_unknown_version_is_refused_in_every_method() {
     let server = Server::start().await;
     let (session, mut wire) = (server.session().await, server.wire().await);
     let headers = [("mcp-session-id", session.as_str()), ("mcp-protocol-version", "1999-01-01")];
-    let answer = wire.post(&headers, &request(1, "tools/list", &json!({}))).await;
-    assert_eq!((answer.fault(), answer.json()["id"].as_u64()), ((400, -32_022), Some(1)));
-    assert_eq!(wire.other("GET", &headers).await.fault(), (400, -32_022));
-    assert_eq!(wire.other("DELETE", &headers).await.fault(), (400, -32_022));
+    let reply = wire.post(&headers, &request(1, "tools/list", &json!({}))).await;
+    assert_eq!((reply.error(), reply.json()["id"].as_u64()), ((400, -32_022), Some(1)));
+    assert_eq!(wire.other("GET", &headers).await.error(), (400, -32_022));
+    assert_eq!(wire.other("DELETE", &headers).await.error(), (400, -32_022));
     let modern = [("mcp-session-id", session.as_str()), ("mcp-protocol-version", "2026-07-28")];
-    assert_eq!(wire.post(&modern, &request(1, "tools/list", &json!({}))).await.fault(), (400, -32_602));
+    assert_eq!(wire.post(&modern, &request(1, "tools/list", &json!({}))).await.error(), (400, -32_602));
     let other = [("mcp-session-id", session.as_str()), ("mcp-protocol-version", "2025-06-18")];
     assert_eq!(wire.post(&other, &request(1, "tools/list", &json!({}))).await.status, 200);
     assert_eq!(wire.post(&[("mcp-session-id", &session)], &request(1, "ping", &json!({}))).await.status, 200);

@@ -12,10 +12,10 @@ use erlmcp::monitor::Recorder;
 use erlmcp::net::{self, Clients, Ending, Listener, ListenerOptions};
 use erlmcp::router::{Router, TaskKey};
 use erlmcp::telemetry::Traces;
-use erlmcp::telemetry::metrics::Figure;
+use erlmcp::telemetry::metrics::Metric;
 use erlmcp::transport::{HttpProtocol, HttpService, LineProtocol};
 use erlmcp_ledger::{Budget, Command, Ledger, MemberClaim, VERSION};
-use erlmcp_quota::{Event, Identity, Outlook};
+use erlmcp_quota::{Event, LeaseHolder, Outlook};
 use serde_json::json;
 use tokio_util::sync::CancellationToken;
 
@@ -45,9 +45,9 @@ impl Server {
         Server::with(|_| {}).await
     }
 
-    /// A figure of the node now.
-    pub fn total(&self, figure: Figure) -> u64 {
-        self.recorder.figures().total(figure)
+    /// A metric of the node now.
+    pub fn total(&self, metric: Metric) -> u64 {
+        self.recorder.metrics().total(metric)
     }
 
     /// One of whose configuration the test changes something.
@@ -75,7 +75,7 @@ impl Server {
         open_files::raise_limit();
         let mut config = ServiceConfig::default();
         // Idle time is real time.
-        config.connections.make_room_idle_ms = 3_600_000;
+        config.connections.evict_idle_ms = 3_600_000;
         config.http.allowed_hosts = vec!["mcp.example.com".to_owned()];
         config.http.allowed_origins = vec!["https://app.example.com".to_owned()];
         change(&mut config);
@@ -90,7 +90,7 @@ impl Server {
             vec![fake.clone() as Arc<dyn Provider>],
             std::time::Duration::from_secs(8),
             TaskKey::random(),
-            recorder.figures().clone(),
+            recorder.metrics().clone(),
             &stop,
         );
         let gate = Gate::alone(config.http.connections_max);
@@ -138,9 +138,9 @@ impl Server {
 
     pub async fn session_of(&self, version: &str) -> String {
         let mut wire = self.wire().await;
-        let answer = wire.post(&[], &initialize(version)).await;
-        assert_eq!(answer.status, 200, "{answer:?}");
-        answer.header("mcp-session-id").unwrap().to_owned()
+        let reply = wire.post(&[], &initialize(version)).await;
+        assert_eq!(reply.status, 200, "{reply:?}");
+        reply.header("mcp-session-id").unwrap().to_owned()
     }
 }
 
@@ -162,7 +162,7 @@ fn with_a_budget() -> Outlook {
         budget: Budget::new(100_000_000, 1),
     };
     ledger.apply(1, &found);
-    let me = Identity {
+    let me = LeaseHolder {
         node: 1,
         incarnation: Default::default(),
         instance: Default::default(),

@@ -2,7 +2,7 @@
 
 use std::net::IpAddr;
 
-use erlmcp::telemetry::metrics::Figure;
+use erlmcp::telemetry::metrics::Metric;
 use serde_json::json;
 
 use crate::fake::{call, request, until};
@@ -14,9 +14,9 @@ const VERSION: &str = "2025-11-25";
 
 /// Opens a session from the hostile address.
 async fn hostile_session(server: &Server, body: &str) -> String {
-    let answer = Wire::connect_from(HOSTILE, server.address).await.post(&[], body).await;
-    assert_eq!(answer.status, 200, "{answer:?}");
-    answer.header("mcp-session-id").unwrap().to_owned()
+    let reply = Wire::connect_from(HOSTILE, server.address).await.post(&[], body).await;
+    assert_eq!(reply.status, 200, "{reply:?}");
+    reply.header("mcp-session-id").unwrap().to_owned()
 }
 
 async fn ping(server: &Server, session: &str) -> u16 {
@@ -37,7 +37,7 @@ async fn an_address_that_takes_all_sessions_loses_its_own_and_blocks_no_other() 
     for (session, status) in [(&honest, 200), (&newcomer, 200), (&with_stream, 200), (&idle, 404)] {
         assert_eq!(ping(&server, session).await, status, "{session}");
     }
-    assert_eq!((server.total(Figure::SessionsOpen), server.total(Figure::SessionsDisplaced)), (4, 1));
+    assert_eq!((server.total(Metric::SessionsOpen), server.total(Metric::SessionsEvicted)), (4, 1));
 }
 
 #[tokio::test]
@@ -72,21 +72,21 @@ async fn a_client_with_a_stream_in_each_session_gets_no_subscriptions_beyond_the
     let mut refused = None;
     for number in 0..20 {
         let uri = format!("test://{number}/{}", "x".repeat(8_000));
-        let answer =
+        let reply =
             wire.legacy(&session, &request(number, "resources/subscribe", &json!({ "uri": uri }))).await;
-        if answer.json().get("error").is_some() {
-            refused = Some((number, answer));
+        if reply.json().get("error").is_some() {
+            refused = Some((number, reply));
             break;
         }
     }
-    let (number, answer) = refused.expect("no end to subscriptions");
-    assert_eq!((number, answer.fault().1), (8, 50_308), "{answer:?}");
-    assert!(answer.body.contains("session.bytes_max"), "{answer:?}");
-    assert_eq!(server.recorder.figures().by_label(Figure::MessagesRefused)["session_bytes_full"], 1);
+    let (number, reply) = refused.expect("no end to subscriptions");
+    assert_eq!((number, reply.error().1), (8, 50_308), "{reply:?}");
+    assert!(reply.body.contains("session.bytes_max"), "{reply:?}");
+    assert_eq!(server.recorder.metrics().by_label(Metric::MessagesRefused)["session_bytes_full"], 1);
 }
 
 #[tokio::test]
-async fn delivered_results_make_room_before_any_session_ends() {
+async fn delivered_results_are_evicted_before_any_session_ends() {
     let server = Server::with(|config| config.session.bytes_max = 262_144).await;
     let mut sessions = Vec::new();
     for _ in 0..20 {
@@ -103,5 +103,5 @@ async fn delivered_results_make_room_before_any_session_ends() {
     for session in sessions {
         assert_eq!(ping(&server, &session).await, 200);
     }
-    assert_eq!(server.total(Figure::SessionsDisplaced), 0);
+    assert_eq!(server.total(Metric::SessionsEvicted), 0);
 }

@@ -88,7 +88,7 @@ async fn older_clients_get_no_events_without_data() {
 }
 
 #[tokio::test]
-async fn a_slow_answer_becomes_a_stream_that_survives_its_connection() {
+async fn a_slow_response_becomes_a_stream_that_survives_its_connection() {
     let server = Server::with(|config| config.http.sse_after_ms = 20).await;
     let (session, mut wire) = (server.session().await, server.wire().await);
     wire.send_post(&session_headers(&session), &call(1, "wait", &json!({}))).await;
@@ -104,7 +104,7 @@ async fn a_slow_answer_becomes_a_stream_that_survives_its_connection() {
     assert_eq!(again.message().await.unwrap().json()["id"], 1, "a result that was lost on the way is gone");
 }
 
-/// Makes the call 1 and breaks its connection before the answer. Returns its session.
+/// Makes the call 1 and breaks its connection before the response. Returns its session.
 async fn break_off(server: &Server) -> String {
     let (session, mut wire) = (server.session().await, server.wire().await);
     wire.send_post(&session_headers(&session), &call(1, "wait", &json!({}))).await;
@@ -115,7 +115,7 @@ async fn break_off(server: &Server) -> String {
 }
 
 #[tokio::test]
-async fn a_dropped_connection_is_not_a_cancel_even_before_the_answer_is_a_stream() {
+async fn a_dropped_connection_is_not_a_cancel_even_before_the_response_is_a_stream() {
     let server = Server::start().await;
     break_off(&server).await;
     server.fake.gate.add_permits(1);
@@ -135,11 +135,14 @@ async fn a_request_that_is_sent_again_after_its_connection_broke_runs_once() {
     // Some clients give each request the same id.
     server.fake.gate.add_permits(1);
     let next = server.wire().await.legacy(&session, &call(1, "wait", &json!({}))).await;
-    assert!(next.body.contains("waited") && server.fake.served() == 2, "the answer was delivered: {next:?}");
+    assert!(
+        next.body.contains("waited") && server.fake.served() == 2,
+        "the response was delivered: {next:?}"
+    );
 }
 
 #[tokio::test]
-async fn a_dropped_call_continues_even_if_it_sends_messages_and_questions() {
+async fn a_dropped_call_continues_even_if_it_sends_messages_and_server_requests() {
     let server = Server::start().await;
     let session = server.session().await;
     let mut wire = server.wire().await;
@@ -181,49 +184,50 @@ async fn a_resumed_stream_replays_only_itself_and_only_what_followed() {
     assert_eq!(wire.message().await.unwrap().json()["params"]["progress"], 1);
     assert_eq!(wire.message().await.unwrap().json()["id"], 2);
     assert_eq!(wire.event().await, None);
-    for (unknown, code, why) in
+    for (unknown, code, reason) in
         [("99-0", -32_600, "no events are stored"), ("x", -32_600, "Last-Event-ID is")]
     {
         let mut headers = session_headers(&session).to_vec();
         headers.push(("last-event-id", unknown));
-        let answer = server.wire().await.other("GET", &headers).await;
-        assert_eq!(answer.fault(), (400, code), "{unknown}");
-        assert!(answer.body.contains(why), "{answer:?}");
+        let reply = server.wire().await.other("GET", &headers).await;
+        assert_eq!(reply.error(), (400, code), "{unknown}");
+        assert!(reply.body.contains(reason), "{reply:?}");
     }
 }
 
 #[tokio::test]
-async fn a_question_to_the_client_is_answered_by_its_own_post() {
+async fn a_server_request_to_the_client_is_answered_by_its_own_post() {
     let server = Server::start().await;
     let (session, mut wire) = (server.session().await, server.wire().await);
     wire.send_post(&session_headers(&session), &call(1, "ask", &json!({}))).await;
     wire.stream().await;
-    let question = wire.message().await.unwrap().json();
-    assert_eq!(question["method"], "elicitation/create");
-    let answer =
-        json!({ "jsonrpc": "2.0", "id": question["id"], "result": { "action": "accept" } }).to_string();
-    assert_eq!(server.wire().await.legacy(&session, &answer).await.status, 202);
+    let server_request = wire.message().await.unwrap().json();
+    assert_eq!(server_request["method"], "elicitation/create");
+    let reply =
+        json!({ "jsonrpc": "2.0", "id": server_request["id"], "result": { "action": "accept" } }).to_string();
+    assert_eq!(server.wire().await.legacy(&session, &reply).await.status, 202);
     let result = wire.message().await.unwrap().json();
     assert_eq!(result["result"]["content"][0]["text"], r#"{"action":"accept"}"#);
 }
 
 #[tokio::test]
-async fn the_time_that_a_question_takes_does_not_count() {
+async fn the_time_that_a_server_request_takes_does_not_count() {
     let server = Server::with(|config| config.http.request_timeout_ms = 50).await;
     let (session, mut wire) = (server.session().await, server.wire().await);
     wire.send_post(&session_headers(&session), &call(1, "ask", &json!({}))).await;
     wire.stream().await;
-    let question = wire.message().await.unwrap().json();
+    let server_request = wire.message().await.unwrap().json();
     tokio::time::sleep(std::time::Duration::from_millis(150)).await;
-    let answer = json!({ "jsonrpc": "2.0", "id": question["id"], "error": { "code": 1, "message": "no" } });
-    assert_eq!(server.wire().await.legacy(&session, &answer.to_string()).await.status, 202);
+    let reply =
+        json!({ "jsonrpc": "2.0", "id": server_request["id"], "error": { "code": 1, "message": "no" } });
+    assert_eq!(server.wire().await.legacy(&session, &reply.to_string()).await.status, 202);
     let result = wire.message().await.unwrap().json();
     let text = result["result"]["content"][0]["text"].as_str().unwrap();
     assert!(text.contains(r#"{"code":1,"message":"no"}"#), "{text}");
 }
 
 #[tokio::test]
-async fn an_unanswered_question_ends_in_time() {
+async fn an_unanswered_server_request_ends_in_time() {
     let server = Server::with(|config| {
         config.http.request_timeout_ms = 20;
         config.session.elicitation_timeout_s = 1;

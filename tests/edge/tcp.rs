@@ -1,4 +1,4 @@
-//! Plain TCP: one message a line, whatever a client or a web page sends.
+//! Plain TCP: one message per line, whatever a client or a web page sends.
 
 use std::time::Duration;
 
@@ -11,7 +11,7 @@ use crate::modern;
 use crate::server::{Server, initialize};
 
 /// All lines that the node sends until it closes, if the client sends `bytes` and then closes its side.
-async fn answers(server: &Server, bytes: &[u8]) -> Vec<Value> {
+async fn replies(server: &Server, bytes: &[u8]) -> Vec<Value> {
     let mut stream = TcpStream::connect(server.tcp).await.unwrap();
     stream.write_all(bytes).await.unwrap();
     stream.shutdown().await.unwrap();
@@ -24,23 +24,23 @@ async fn read(mut stream: TcpStream) -> Vec<Value> {
     text.lines().map(|line| serde_json::from_str(line).unwrap()).collect()
 }
 
-fn code(answer: &Value) -> i64 {
-    answer["error"]["code"].as_i64().unwrap_or_else(|| panic!("{answer}"))
+fn code(reply: &Value) -> i64 {
+    reply["error"]["code"].as_i64().unwrap_or_else(|| panic!("{reply}"))
 }
 
 #[tokio::test]
-async fn a_client_that_closes_its_side_gets_every_answer() {
+async fn a_client_that_closes_its_side_gets_every_response() {
     let server = Server::start().await;
     for end in ["\n", "\r\n", ""] {
         let ping = format!("{}{end}", request(1, "ping", &json!({})));
         assert_eq!(
-            answers(&server, ping.as_bytes()).await,
+            replies(&server, ping.as_bytes()).await,
             [json!({ "jsonrpc": "2.0", "id": 1, "result": {} })]
         );
     }
     let lines =
         [initialize("2025-11-25"), request(1, "tools/list", &json!({})), request(2, "ping", &json!({}))];
-    let all = answers(&server, lines.join("\n\n").as_bytes()).await;
+    let all = replies(&server, lines.join("\n\n").as_bytes()).await;
     assert_eq!(all.len(), 3, "{all:?}");
     assert!(server.edge.exchange().sessions().is_empty());
 }
@@ -55,7 +55,7 @@ async fn the_body_of_a_web_page_never_reaches_a_tool() {
         body.len()
     );
     for bytes in [page.as_str(), "[1]\n", "\n\n 7\n", "{\"a\":}\n"] {
-        let said = answers(&server, format!("{bytes}{body}\n").as_bytes()).await;
+        let said = replies(&server, format!("{bytes}{body}\n").as_bytes()).await;
         assert_eq!(said.iter().map(code).collect::<Vec<_>>(), [-32_700], "{bytes}");
     }
     // Also if it begins with an empty line, and the connection is idle behind that.
@@ -71,7 +71,7 @@ async fn the_body_of_a_web_page_never_reaches_a_tool() {
 async fn a_later_line_that_is_no_json_is_an_error_and_the_connection_stays() {
     let server = Server::start().await;
     let ping = request(1, "ping", &json!({}));
-    let all = answers(&server, format!("{ping}\nhello\n{{\"a\":\n{ping}\n").as_bytes()).await;
+    let all = replies(&server, format!("{ping}\nhello\n{{\"a\":\n{ping}\n").as_bytes()).await;
     assert_eq!((code(&all[1]), code(&all[2]), &all[3]["id"]), (-32_700, -32_700, &json!(1)));
 }
 
@@ -88,7 +88,7 @@ async fn a_line_beyond_the_limit_is_refused_while_it_arrives() {
 async fn a_second_session_on_a_connection_is_an_error() {
     let server = Server::start().await;
     let twice = format!("{0}\n{0}\n", initialize("2025-11-25"));
-    let all = answers(&server, twice.as_bytes()).await;
+    let all = replies(&server, twice.as_bytes()).await;
     assert!(all[0]["result"].is_object() && code(&all[1]) == -32_600, "{all:?}");
 }
 

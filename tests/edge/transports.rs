@@ -42,12 +42,12 @@ struct Client {
 
 impl Client {
     async fn connect(server: &Server, transport: Transport, age: Age) -> Client {
-        let ((write, messages), (answers, read)) = (mpsc::channel(99), mpsc::channel(99));
+        let ((write, messages), (replies, read)) = (mpsc::channel(99), mpsc::channel(99));
         match transport {
-            Transport::Http => drop(tokio::spawn(by_http(server.address, messages, answers))),
-            Transport::Tcp => drop(tokio::spawn(by_tcp(server.tcp, messages, answers))),
-            Transport::WebSocket => drop(tokio::spawn(by_websocket(server.address, messages, answers))),
-            Transport::Sse => drop(tokio::spawn(by_sse(server.address, messages, answers))),
+            Transport::Http => drop(tokio::spawn(by_http(server.address, messages, replies))),
+            Transport::Tcp => drop(tokio::spawn(by_tcp(server.tcp, messages, replies))),
+            Transport::WebSocket => drop(tokio::spawn(by_websocket(server.address, messages, replies))),
+            Transport::Sse => drop(tokio::spawn(by_sse(server.address, messages, replies))),
         }
         let mut client = Client { age, transport, next: 0, write, read };
         if age == Age::Legacy {
@@ -88,17 +88,17 @@ impl Client {
 
     async fn ask(&mut self, method: &str, params: Value) -> Value {
         let id = self.send(method, params);
-        let answer = self.next().await;
-        assert_eq!(answer["id"], id, "{answer}");
-        answer
+        let reply = self.next().await;
+        assert_eq!(reply["id"], id, "{reply}");
+        reply
     }
 }
 
 /// One connection for each message, as HTTP clients have them.
-async fn by_http(address: SocketAddr, mut messages: mpsc::Receiver<Value>, answers: mpsc::Sender<Value>) {
+async fn by_http(address: SocketAddr, mut messages: mpsc::Receiver<Value>, replies: mpsc::Sender<Value>) {
     let session = Arc::new(Mutex::new(None::<String>));
     while let Some(message) = messages.recv().await {
-        let (known, answers, session) = (session.lock().unwrap().clone(), answers.clone(), session.clone());
+        let (known, replies, session) = (session.lock().unwrap().clone(), replies.clone(), session.clone());
         let is_opening = message["method"] == "initialize";
         let exchange = async move {
             let mut wire = Wire::connect(address).await;
@@ -115,17 +115,17 @@ async fn by_http(address: SocketAddr, mut messages: mpsc::Receiver<Value>, answe
             let head = wire.head().await;
             if let Some(id) = head.header("mcp-session-id") {
                 *session.lock().unwrap() = Some(id.to_owned());
-                let (mut own, id, answers) = (Wire::connect(address).await, id.to_owned(), answers.clone());
+                let (mut own, id, replies) = (Wire::connect(address).await, id.to_owned(), replies.clone());
                 own.send_other("GET", &[("mcp-session-id", &id)]).await;
                 own.stream().await;
-                tokio::spawn(async move { forward(&mut own, &answers).await });
+                tokio::spawn(async move { forward(&mut own, &replies).await });
             }
             if head.header("content-type") == Some("text/event-stream") {
-                return forward(&mut wire, &answers).await;
+                return forward(&mut wire, &replies).await;
             }
             let body = wire.body(head).await.body;
             if !body.is_empty() {
-                let _ = answers.send(serde_json::from_str(&body).unwrap()).await;
+                let _ = replies.send(serde_json::from_str(&body).unwrap()).await;
             }
         };
         // What opens the session comes first.
@@ -133,15 +133,15 @@ async fn by_http(address: SocketAddr, mut messages: mpsc::Receiver<Value>, answe
     }
 }
 
-async fn forward(wire: &mut Wire, answers: &mpsc::Sender<Value>) {
+async fn forward(wire: &mut Wire, replies: &mpsc::Sender<Value>) {
     while let Some(event) = wire.message().await {
-        if answers.send(event.json()).await.is_err() {
+        if replies.send(event.json()).await.is_err() {
             return;
         }
     }
 }
 
-async fn by_tcp(address: SocketAddr, mut messages: mpsc::Receiver<Value>, answers: mpsc::Sender<Value>) {
+async fn by_tcp(address: SocketAddr, mut messages: mpsc::Receiver<Value>, replies: mpsc::Sender<Value>) {
     let (read, mut write) = TcpStream::connect(address).await.unwrap().into_split();
     let mut lines = BufReader::new(read).lines();
     loop {
@@ -151,7 +151,7 @@ async fn by_tcp(address: SocketAddr, mut messages: mpsc::Receiver<Value>, answer
                 None => return,
             },
             line = lines.next_line() => match line {
-                Ok(Some(line)) => drop(answers.send(serde_json::from_str(&line).unwrap()).await),
+                Ok(Some(line)) => drop(replies.send(serde_json::from_str(&line).unwrap()).await),
                 _ => return,
             },
         }
@@ -161,7 +161,7 @@ async fn by_tcp(address: SocketAddr, mut messages: mpsc::Receiver<Value>, answer
 async fn by_websocket(
     address: SocketAddr,
     mut messages: mpsc::Receiver<Value>,
-    answers: mpsc::Sender<Value>,
+    replies: mpsc::Sender<Value>,
 ) {
     let stream = TcpStream::connect(address).await.unwrap();
     let (mut socket, _) = client_async("ws://localhost/mcp/ws", stream).await.unwrap();
@@ -173,7 +173,7 @@ async fn by_websocket(
             },
             received = socket.next() => match received {
                 Some(Ok(Message::Text(text))) => {
-                    answers.send(serde_json::from_str(&text).unwrap()).await.unwrap();
+                    replies.send(serde_json::from_str(&text).unwrap()).await.unwrap();
                 }
                 Some(Ok(_)) => {}
                 _ => return,
@@ -182,7 +182,7 @@ async fn by_websocket(
     }
 }
 
-async fn by_sse(address: SocketAddr, mut messages: mpsc::Receiver<Value>, answers: mpsc::Sender<Value>) {
+async fn by_sse(address: SocketAddr, mut messages: mpsc::Receiver<Value>, replies: mpsc::Sender<Value>) {
     let (mut stream, mut posts) = (Wire::connect(address).await, Wire::connect(address).await);
     stream.send("GET /mcp/sse HTTP/1.1\r\nhost: localhost\r\naccept: text/event-stream\r\n\r\n").await;
     stream.stream().await;
@@ -194,10 +194,10 @@ async fn by_sse(address: SocketAddr, mut messages: mpsc::Receiver<Value>, answer
                 let (body, kind) = (message.to_string(), "content-type: application/json");
                 let head = format!("POST {path} HTTP/1.1\r\nhost: localhost\r\n{kind}\r\ncontent-length");
                 posts.send(&format!("{head}: {}\r\n\r\n{body}", body.len())).await;
-                assert_eq!(posts.answer().await.status, 202);
+                assert_eq!(posts.reply().await.status, 202);
             }
             event = stream.message() => match event {
-                Some(event) => answers.send(event.json()).await.unwrap(),
+                Some(event) => replies.send(event.json()).await.unwrap(),
                 None => return,
             },
         }
@@ -265,10 +265,10 @@ async fn a_tool_can_ask_the_user_of_a_legacy_client() {
             return;
         }
         let id = client.call("ask", json!({}));
-        let question = client.next().await;
-        assert_eq!(question["method"], "elicitation/create");
-        let answer = json!({ "jsonrpc": "2.0", "id": question["id"], "result": { "action": "accept" } });
-        client.write.try_send(answer).unwrap();
+        let server_request = client.next().await;
+        assert_eq!(server_request["method"], "elicitation/create");
+        let reply = json!({ "jsonrpc": "2.0", "id": server_request["id"], "result": { "action": "accept" } });
+        client.write.try_send(reply).unwrap();
         let told = client.next().await;
         assert!(
             told["id"] == id && told["result"]["content"][0]["text"].as_str().unwrap().contains("accept")
@@ -296,8 +296,8 @@ async fn changes_are_told() {
 async fn a_result_of_3_mb_arrives_whole() {
     everywhere(async |_, client| {
         let text = "x".repeat(3_000_000);
-        let answer = client.ask("tools/call", json!({ "name": "echo", "arguments": { "a": text } })).await;
-        assert_eq!(answer["result"]["echo"]["a"], text);
+        let reply = client.ask("tools/call", json!({ "name": "echo", "arguments": { "a": text } })).await;
+        assert_eq!(reply["result"]["echo"]["a"], text);
     })
     .await;
 }
@@ -309,9 +309,9 @@ async fn fifty_calls_run_side_by_side() {
         server.fake.until_running(50).await;
         server.fake.gate.add_permits(50);
         while !ids.is_empty() {
-            let answer = client.next().await;
-            assert_eq!(answer["result"]["content"][0]["text"], "waited");
-            ids.retain(|id| answer["id"] != *id);
+            let reply = client.next().await;
+            assert_eq!(reply["result"]["content"][0]["text"], "waited");
+            ids.retain(|id| reply["id"] != *id);
         }
     })
     .await;
@@ -335,8 +335,8 @@ async fn a_node_that_stops_answers_running_calls() {
         server.fake.until_running(1).await;
         server.stop.cancel();
         server.fake.gate.add_permits(1);
-        let answer = client.next().await;
-        assert!(answer["id"] == id && answer["result"].is_object(), "{answer}");
+        let reply = client.next().await;
+        assert!(reply["id"] == id && reply["result"].is_object(), "{reply}");
     })
     .await;
 }

@@ -1,6 +1,6 @@
 //! WebSocket clients that break the rules, written byte for byte: each gets the code that says why.
 
-use erlmcp::telemetry::metrics::Figure;
+use erlmcp::telemetry::metrics::Metric;
 use serde_json::json;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::{TcpSocket, TcpStream};
@@ -25,16 +25,13 @@ impl Socket {
     async fn open(server: &Server) -> Socket {
         let mut stream = TcpStream::connect(server.address).await.unwrap();
         stream.write_all(UPGRADE.as_bytes()).await.unwrap();
-        let mut answer = Vec::new();
-        while !answer.ends_with(b"\r\n\r\n") {
-            answer.push(in_time("a head", stream.read_u8()).await.unwrap());
+        let mut reply = Vec::new();
+        while !reply.ends_with(b"\r\n\r\n") {
+            reply.push(in_time("a head", stream.read_u8()).await.unwrap());
         }
-        let answer = String::from_utf8(answer).unwrap().to_lowercase();
-        assert!(answer.starts_with("http/1.1 101"), "{answer}");
-        assert!(
-            answer.contains("s3pplmbitxaq9kygzzhzrbk+xoo=") && answer.contains("protocol: mcp"),
-            "{answer}"
-        );
+        let reply = String::from_utf8(reply).unwrap().to_lowercase();
+        assert!(reply.starts_with("http/1.1 101"), "{reply}");
+        assert!(reply.contains("s3pplmbitxaq9kygzzhzrbk+xoo=") && reply.contains("protocol: mcp"), "{reply}");
         Socket(stream)
     }
 
@@ -105,7 +102,7 @@ async fn clients_that_vanish_while_they_change_to_a_websocket_keep_no_place() {
         let mut stream = socket.connect(server.address).await.unwrap();
         stream.write_all(UPGRADE.as_bytes()).await.unwrap();
     }
-    until("no connection is left", || server.total(Figure::ConnectionsOpen) == 0).await;
+    until("no connection is left", || server.total(Metric::ConnectionsOpen) == 0).await;
 }
 
 #[tokio::test]
@@ -121,9 +118,9 @@ async fn parts_and_pings_between_them_are_put_together() {
             assert_eq!(socket.next().await, (LAST | 10, b"?".to_vec()));
         }
     }
-    let (head, answer) = socket.next().await;
+    let (head, reply) = socket.next().await;
     assert_eq!(
-        (head, answer.as_slice()),
+        (head, reply.as_slice()),
         (LAST | TEXT, br#"{"jsonrpc":"2.0","id":1,"result":{}}"#.as_slice())
     );
 }
@@ -143,20 +140,20 @@ async fn a_node_that_stops_answers_running_calls_first_and_says_that_it_comes_ba
 }
 
 #[tokio::test]
-async fn a_websocket_takes_a_place_and_foreign_pages_get_none() {
+async fn a_websocket_takes_a_slot_and_foreign_pages_get_none() {
     let server = Server::with(|config| config.http.connections_max = 1).await;
     let socket = Socket::open(&server).await;
     let refused = server.wire().await.post(&[], &initialize("2025-11-25")).await;
-    assert_eq!(refused.fault(), (503, 50_301));
+    assert_eq!(refused.error(), (503, 50_301));
     drop(socket);
     let get = async |path: &str, headers: &str| {
         let mut wire = Wire::connect(server.address).await;
         wire.send(&format!("GET {path} HTTP/1.1\r\nhost: localhost\r\nconnection: close\r\n{headers}\r\n"))
             .await;
-        wire.answer().await.status
+        wire.reply().await.status
     };
     while get("/livez", "").await != 200 {}
-    until("its place is free", || server.total(Figure::ConnectionsOpen) == 0).await;
+    until("its slot is free", || server.total(Metric::ConnectionsOpen) == 0).await;
     assert_eq!(get("/mcp/ws", "").await, 426);
     assert_eq!(get("/mcp/ws", "origin: https://evil.example.com\r\n").await, 403);
 }

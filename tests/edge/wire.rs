@@ -16,7 +16,7 @@ pub struct Wire {
 }
 
 #[derive(Debug)]
-pub struct Answer {
+pub struct Reply {
     pub status: u16,
     pub headers: Vec<(String, String)>,
     pub body: String,
@@ -36,7 +36,7 @@ impl SseEvent {
     }
 }
 
-impl Answer {
+impl Reply {
     pub fn header(&self, name: &str) -> Option<&str> {
         self.headers.iter().find(|(own, _)| own == name).map(|(_, value)| value.as_str())
     }
@@ -46,7 +46,7 @@ impl Answer {
     }
 
     /// The status with the JSON-RPC code.
-    pub fn fault(&self) -> (u16, i64) {
+    pub fn error(&self) -> (u16, i64) {
         (self.status, self.json()["error"]["code"].as_i64().unwrap_or_else(|| panic!("no error in {self:?}")))
     }
 }
@@ -90,13 +90,13 @@ impl Wire {
         self.send(&text).await;
     }
 
-    pub async fn post(&mut self, headers: &[(&str, &str)], body: &str) -> Answer {
+    pub async fn post(&mut self, headers: &[(&str, &str)], body: &str) -> Reply {
         self.send_post(headers, body).await;
-        self.answer().await
+        self.reply().await
     }
 
     /// POST by a legacy client with a session.
-    pub async fn legacy(&mut self, session: &str, body: &str) -> Answer {
+    pub async fn legacy(&mut self, session: &str, body: &str) -> Reply {
         self.post(&[("mcp-session-id", session), ("mcp-protocol-version", "2025-11-25")], body).await
     }
 
@@ -108,34 +108,34 @@ impl Wire {
         self.send(&format!("{method} /mcp HTTP/1.1\r\n{head}\r\n")).await;
     }
 
-    pub async fn other(&mut self, method: &str, headers: &[(&str, &str)]) -> Answer {
+    pub async fn other(&mut self, method: &str, headers: &[(&str, &str)]) -> Reply {
         self.send_other(method, headers).await;
-        self.answer().await
+        self.reply().await
     }
 
-    /// Reads a whole answer that is no stream.
-    pub async fn answer(&mut self) -> Answer {
+    /// Reads a whole response that is no stream.
+    pub async fn reply(&mut self) -> Reply {
         let head = self.head().await;
         self.body(head).await
     }
 
-    /// Reads the rest of an answer whose head was read.
-    pub async fn body(&mut self, mut answer: Answer) -> Answer {
-        let length: usize = answer.header("content-length").map_or(0, |length| length.parse().unwrap());
+    /// Reads the rest of a response whose head was read.
+    pub async fn body(&mut self, mut reply: Reply) -> Reply {
+        let length: usize = reply.header("content-length").map_or(0, |length| length.parse().unwrap());
         while self.read.len() < length {
-            assert!(self.more().await, "the connection ended in a body: {answer:?}");
+            assert!(self.more().await, "the connection ended in a body: {reply:?}");
         }
-        answer.body = String::from_utf8(self.read.drain(..length).collect()).unwrap();
-        answer
+        reply.body = String::from_utf8(self.read.drain(..length).collect()).unwrap();
+        reply
     }
 
-    /// Reads the head of an answer.
-    pub async fn head(&mut self) -> Answer {
+    /// Reads the head of a response.
+    pub async fn head(&mut self) -> Reply {
         let end = loop {
             if let Some(at) = self.read.windows(4).position(|window| window == b"\r\n\r\n") {
                 break at + 4;
             }
-            assert!(self.more().await, "the connection ended before an answer");
+            assert!(self.more().await, "the connection ended before a response");
         };
         let head = String::from_utf8(self.read.drain(..end).collect()).unwrap();
         let mut lines = head.lines();
@@ -145,11 +145,11 @@ impl Wire {
             .map(|(name, value)| (name.to_ascii_lowercase(), value.trim().to_owned()))
             .collect();
         self.chunked = headers.iter().any(|(name, value)| name == "transfer-encoding" && value == "chunked");
-        Answer { status, headers, body: String::new() }
+        Reply { status, headers, body: String::new() }
     }
 
-    /// The head of an answer that has to be a stream.
-    pub async fn stream(&mut self) -> Answer {
+    /// The head of a response that has to be a stream.
+    pub async fn stream(&mut self) -> Reply {
         let head = self.head().await;
         assert_eq!(head.header("content-type"), Some("text/event-stream"), "{head:?}");
         head

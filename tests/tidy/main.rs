@@ -1,4 +1,5 @@
-//! Rules for the source code that clippy does not have: layers, confined crates, and mutants that still apply.
+//! Rules for the source code that clippy does not have: layers, confined crates, and mutants that still
+//! apply.
 //!
 //! Each rule is a function from text to violations, and has a sample that breaks it.
 

@@ -22,8 +22,8 @@ const OWN: &str = "stdio, one for each session";
 fn client(era: Era) -> Client {
     let mut client = if era == Era::Legacy { Client::legacy() } else { Client::modern() };
     client.caller.log_level = Some(LogLevel::Info);
-    client.answering(|question| {
-        assert_eq!(question["method"], "elicitation/create");
+    client.responding(|server_request| {
+        assert_eq!(server_request["method"], "elicitation/create");
         Some(json!({"result": {"action": "accept", "content": {"name": "Ada"}}}))
     })
 }
@@ -73,7 +73,7 @@ async fn uses(provider: &Arc<dyn Provider>, client: &Client, transport: &str) {
     assert_eq!((progress.text().as_str(), progress.methods()), ("done", vec!["notifications/progress"; 3]));
     assert!(progress.frames.iter().all(|frame| frame["params"]["progressToken"] == "mine"));
     let failed = client.call(provider, "fail", "{}").await;
-    assert_eq!((failed.fault().code, &*failed.fault().message), (-32055, "I failed"));
+    assert_eq!((failed.error().code, &*failed.error().message), (-32055, "I failed"));
     let logged = client.call(provider, "log", "{}").await;
     assert_eq!(logged.text(), "logged");
     assert!(logged.methods().contains(&"notifications/message"), "{transport}: {logged:?}");
@@ -82,7 +82,7 @@ async fn uses(provider: &Arc<dyn Provider>, client: &Client, transport: &str) {
     // A process for each call takes time.
     let at_once = if transport == OWN { 5 } else { 50 };
     let all = join_all((0..at_once).map(|_| client.call(provider, "echo", "{}"))).await;
-    assert!(all.iter().all(|answer| answer.outcome.is_ok()));
+    assert!(all.iter().all(|reply| reply.outcome.is_ok()));
 }
 
 /// A call that the client gives up. Nothing else would end it for an hour.
@@ -105,8 +105,8 @@ async fn a_missing_resource_has_the_error_of_the_clients_era() {
             let read = client.send(&provider, "resources/read", r#"{"uri":"fake://a"}"#).await.result();
             assert_eq!(read["contents"][0]["text"], "A");
             let missing = client.send(&provider, "resources/read", r#"{"uri":"fake://none"}"#).await;
-            let data: Value = serde_json::from_str(missing.fault().data.as_ref().unwrap().get()).unwrap();
-            assert_eq!((missing.fault().code, data), (code, json!({"uri": "fake://none"})), "{eras} {era:?}");
+            let data: Value = serde_json::from_str(missing.error().data.as_ref().unwrap().get()).unwrap();
+            assert_eq!((missing.error().code, data), (code, json!({"uri": "fake://none"})), "{eras} {era:?}");
         }
         upstreams.stop().await;
     }
@@ -117,31 +117,31 @@ async fn a_client_is_not_asked_across_the_eras_for_what_it_has_not_declared() {
     let (upstreams, provider) = start_one(fake("up", &["--eras", "legacy"]));
     let mut client = client(Era::Modern);
     client.caller.capabilities = Arc::default();
-    let answer = client.call(&provider, "ask", "{}").await;
-    let required = answer.fault().data.as_ref().unwrap().get();
-    assert_eq!((answer.fault().code, required), (-32021, r#"{"requiredCapabilities":{"elicitation":{}}}"#));
+    let reply = client.call(&provider, "ask", "{}").await;
+    let required = reply.error().data.as_ref().unwrap().get();
+    assert_eq!((reply.error().code, required), (-32021, r#"{"requiredCapabilities":{"elicitation":{}}}"#));
     assert_eq!(upstreams.health().remove(0).missing["modern"], ["tasks"]);
     upstreams.stop().await;
 
     let server = serve("modern").await;
     let (upstreams, provider) = start_one(quick(at_url("up", &server.url)));
-    let answer = Client::legacy().call(&provider, "bad", "{}").await;
-    assert!(answer.fault().message.contains("needs a client with the capability sampling"), "{answer:?}");
+    let reply = Client::legacy().call(&provider, "bad", "{}").await;
+    assert!(reply.error().message.contains("needs a client with the capability sampling"), "{reply:?}");
     upstreams.stop().await;
 }
 
 #[tokio::test]
-async fn a_tool_may_ask_several_times_and_several_questions_at_once() {
+async fn a_tool_may_ask_several_times_and_several_input_requests_at_once() {
     for eras in ["legacy", "modern"] {
         let (upstreams, provider) = start_one(fake("up", &["--eras", eras]));
         for era in ERAS {
             for (rounds, each) in [(1, 3), (3, 1), (2, 2)] {
                 let arguments = json!({"rounds": rounds, "each": each}).to_string();
-                let answers =
+                let replies =
                     client(era).call(&provider, "survey", &arguments).await.result()["answers"].clone();
-                let answers = answers.as_array().unwrap();
-                assert_eq!(answers.len(), rounds * each, "{eras} {era:?}");
-                assert!(answers.iter().all(|answer| answer["content"]["name"] == "Ada"), "{answers:?}");
+                let replies = replies.as_array().unwrap();
+                assert_eq!(replies.len(), rounds * each, "{eras} {era:?}");
+                assert!(replies.iter().all(|reply| reply["content"]["name"] == "Ada"), "{replies:?}");
             }
         }
         upstreams.stop().await;
@@ -149,25 +149,25 @@ async fn a_tool_may_ask_several_times_and_several_questions_at_once() {
 }
 
 #[tokio::test]
-async fn a_legacy_client_that_refuses_a_form_cancels_it_and_too_many_questions_end_the_call() {
+async fn a_legacy_client_that_refuses_a_form_cancels_it_and_too_many_input_requests_end_the_call() {
     let (upstreams, provider) = start_one(fake("up", &["--eras", "modern"]));
-    let refusing = Client::legacy().answering(|_| Some(json!({"error": {"code": -1, "message": "no"}})));
+    let refusing = Client::legacy().responding(|_| Some(json!({"error": {"code": -1, "message": "no"}})));
     assert_eq!(refusing.call(&provider, "ask", "{}").await.result()["answered"], json!({"action": "cancel"}));
     let endless = client(Era::Legacy).call(&provider, "survey", r#"{"rounds":11,"each":1}"#).await;
-    assert!(endless.fault().message.contains("asks more than 10 times in one call"), "{endless:?}");
+    assert!(endless.error().message.contains("asks more than 10 times in one call"), "{endless:?}");
     upstreams.stop().await;
 }
 
 #[tokio::test]
 async fn a_modern_client_is_sent_to_the_pages_of_a_legacy_tool_first() {
     let (upstreams, provider) = start_one(fake("up", &["--eras", "legacy"]));
-    let mut client = client(Era::Modern).answering(|question| {
+    let mut client = client(Era::Modern).responding(|server_request| {
         let page = json!({"mode": "url", "url": "http://x/", "message": "sign in"});
-        assert_eq!(question["params"], page);
+        assert_eq!(server_request["params"], page);
         Some(json!({"result": {"action": "accept"}}))
     });
     let lacking = client.call(&provider, "ask_page", "{}").await;
-    let required = lacking.fault().data.as_ref().unwrap().get();
+    let required = lacking.error().data.as_ref().unwrap().get();
     assert_eq!(required, r#"{"requiredCapabilities":{"elicitation":{"url":{}}}}"#);
     upstreams.stop().await;
     let (upstreams, provider) = start_one(fake("up", &["--eras", "legacy"]));
@@ -182,16 +182,16 @@ async fn a_modern_client_is_sent_to_the_pages_of_a_legacy_tool_first() {
 async fn a_waiting_call_goes_on_only_for_its_own_request_and_once() {
     clock::steady();
     let mut options = fake("up", &["--eras", "legacy"]);
-    options.gateway.parked_ms = 1_000;
+    options.gateway.input_timeout_ms = 1_000;
     let (upstreams, provider) = start_one(options);
-    let silent = client(Era::Modern).answering(|_| None);
+    let silent = client(Era::Modern).responding(|_| None);
     let call = r#"{"name":"ask","arguments":{"a":1}}"#;
     let asked = silent.send(&provider, "tools/call", call).await.result();
     let state = asked["requestState"].as_str().unwrap();
-    let (id, question) = asked["inputRequests"].as_object().unwrap().iter().next().unwrap();
-    assert_eq!(question["method"], "elicitation/create");
-    let again = |state: &str, arguments: Value, answers: Value| {
-        json!({"name": "ask", "arguments": arguments, "requestState": state, "inputResponses": answers})
+    let (id, server_request) = asked["inputRequests"].as_object().unwrap().iter().next().unwrap();
+    assert_eq!(server_request["method"], "elicitation/create");
+    let again = |state: &str, arguments: Value, replies: Value| {
+        json!({"name": "ask", "arguments": arguments, "requestState": state, "inputResponses": replies})
             .to_string()
     };
     let accept = json!({id: {"action": "accept", "content": {"name": "Ada"}}});
@@ -210,12 +210,12 @@ async fn a_waiting_call_goes_on_only_for_its_own_request_and_once() {
     }
     for (client, params) in wrong {
         let refused = sent(client, params).await;
-        let fault = refused.fault();
-        assert_eq!((fault.code, &*fault.message), (-32602, "requestState is not valid or has expired"));
+        let error = refused.error();
+        assert_eq!((error.code, &*error.message), (-32602, "requestState is not valid or has expired"));
     }
-    let unanswered = sent(&silent, again(state, json!({"a": 1}), json!({"unknown": {}}))).await.result();
-    assert_eq!(unanswered["inputRequests"], asked["inputRequests"], "the same question again");
-    let next = unanswered["requestState"].as_str().unwrap();
+    let pending = sent(&silent, again(state, json!({"a": 1}), json!({"unknown": {}}))).await.result();
+    assert_eq!(pending["inputRequests"], asked["inputRequests"], "the same input request again");
+    let next = pending["requestState"].as_str().unwrap();
     assert!(
         sent(&silent, again(state, json!({"a": 1}), accept.clone())).await.outcome.is_err(),
         "used twice"
@@ -226,8 +226,8 @@ async fn a_waiting_call_goes_on_only_for_its_own_request_and_once() {
     let left = silent.send(&provider, "tools/call", call).await.result();
     lines_with(&provider, &silent, r#""action":"cancel""#, 1).await;
     let late = sent(&silent, again(left["requestState"].as_str().unwrap(), json!({"a": 1}), accept)).await;
-    assert_eq!(late.fault().code, -32602);
-    eventually("no call is left", || upstreams.health()[0].running == 0).await;
+    assert_eq!(late.error().code, -32602);
+    eventually("no call is left", || upstreams.health()[0].in_flight == 0).await;
     upstreams.stop().await;
 }
 

@@ -1,4 +1,4 @@
-//! An MCP server over HTTP for tests. Its tools give correct or invalid answers on request, and it records
+//! An MCP server over HTTP for tests. Its tools give correct or invalid responses on request, and it records
 //! what it receives.
 
 use std::collections::{BTreeMap, HashMap};
@@ -35,7 +35,7 @@ pub struct Fake {
     pub seen: Mutex<Vec<Seen>>,
     pub eras: &'static str,
     pub streams_open: AtomicUsize,
-    /// Answers to `server/discover` that a proxy will give.
+    /// Responses to `server/discover` that a proxy will give.
     pub discoveries_refused: AtomicUsize,
     /// Lets notifications be answered, where eras say "gated".
     pub gate: tokio::sync::Notify,
@@ -130,7 +130,7 @@ fn event(message: &Value) -> String {
     format!("data: {message}\n\n")
 }
 
-fn answer(id: &Value, result: &str) -> String {
+fn reply(id: &Value, result: &str) -> String {
     format!(r#"{{"jsonrpc":"2.0","id":{id},"result":{result}}}"#)
 }
 
@@ -184,7 +184,7 @@ async fn handle(State(fake): State<Arc<Fake>>, method: Method, headers: HeaderMa
         let version = &value["params"]["protocolVersion"];
         let result = json!({"protocolVersion": version, "capabilities": capabilities(&fake),
             "serverInfo": {"name": "fake", "version": "1"}});
-        let mut response = json_response(StatusCode::OK, answer(&value["id"], &result.to_string()));
+        let mut response = json_response(StatusCode::OK, reply(&value["id"], &result.to_string()));
         if !fake.eras.contains("anonymous") {
             response.headers_mut().insert("mcp-session-id", key.parse().unwrap());
         }
@@ -247,7 +247,7 @@ fn task(fake: &Fake, value: &Value, is_modern: bool) -> Option<Response> {
             }
         },
     };
-    Some(json_response(StatusCode::OK, answer(id, &result.to_string())))
+    Some(json_response(StatusCode::OK, reply(id, &result.to_string())))
 }
 
 fn tools(fake: &Fake) -> String {
@@ -271,7 +271,7 @@ async fn get(fake: &Arc<Fake>, key: &str, headers: &HeaderMap) -> Response {
     match headers.get("last-event-id").map(|id| id.to_str().unwrap()) {
         Some(after) if after.starts_with("poll-") => {
             let id: Value = after.trim_start_matches("poll-").parse().unwrap();
-            let message = answer(&id, r#"{"content":[{"type":"text","text":"polled"}]}"#);
+            let message = reply(&id, r#"{"content":[{"type":"text","text":"polled"}]}"#);
             sender.send(format!("id: {after}b\ndata: {message}\n\n")).await.unwrap();
         }
         _ => fake.sessions.lock().unwrap().get_mut(key).unwrap().get = Some(sender),
@@ -298,11 +298,11 @@ async fn legacy(fake: &Arc<Fake>, key: &str, value: &Value, text: &str) -> Respo
             }
             StatusCode::ACCEPTED.into_response()
         }
-        "tools/list" => json_response(StatusCode::OK, answer(id, &tools(fake))),
-        "resources/list" => json_response(StatusCode::OK, answer(id, r#"{"resources":[]}"#)),
+        "tools/list" => json_response(StatusCode::OK, reply(id, &tools(fake))),
+        "resources/list" => json_response(StatusCode::OK, reply(id, r#"{"resources":[]}"#)),
         "tools/call" => legacy_tool(fake, key, value, text).await,
         "resources/subscribe" | "resources/unsubscribe" | "logging/setLevel" => {
-            json_response(StatusCode::OK, answer(id, "{}"))
+            json_response(StatusCode::OK, reply(id, "{}"))
         }
         _ => error(StatusCode::OK, id, -32601, "no such method", "{}"),
     }
@@ -312,13 +312,13 @@ async fn legacy_tool(fake: &Arc<Fake>, key: &str, value: &Value, text: &str) -> 
     let (id, arguments) = (value["id"].clone(), value["params"]["arguments"].clone());
     let get = fake.sessions.lock().unwrap()[key].get.clone();
     let hello = fake.sessions.lock().unwrap()[key].hello.clone();
-    let done = |word: &str| answer(&id, &json!({"content": [{"type": "text", "text": word}]}).to_string());
+    let done = |word: &str| reply(&id, &json!({"content": [{"type": "text", "text": word}]}).to_string());
     let name = value["params"]["name"].as_str().unwrap();
     match name {
-        "echo" => json_response(StatusCode::OK, answer(&id, &format!("\n {ECHO} \r\n"))),
+        "echo" => json_response(StatusCode::OK, reply(&id, &format!("\n {ECHO} \r\n"))),
         "seen" => json_response(
             StatusCode::OK,
-            answer(&id, &json!({"text": text, "hello": hello, "key": key}).to_string()),
+            reply(&id, &json!({"text": text, "hello": hello, "key": key}).to_string()),
         ),
         "fail" => error(StatusCode::OK, &id, -32055, "I failed", r#"{"why":123456789012345678901234567890}"#),
         "refuse" => (StatusCode::BAD_GATEWAY, "<html>no</html>").into_response(),
@@ -352,7 +352,7 @@ async fn legacy_tool(fake: &Arc<Fake>, key: &str, value: &Value, text: &str) -> 
         }
         "ask_on_get" => {
             let got = ask(fake, &get.unwrap()).await;
-            json_response(StatusCode::OK, answer(&id, &json!({"answered": got}).to_string()))
+            json_response(StatusCode::OK, reply(&id, &json!({"answered": got}).to_string()))
         }
         _ => legacy_stream(fake, name, value).await,
     }
@@ -360,12 +360,12 @@ async fn legacy_tool(fake: &Arc<Fake>, key: &str, value: &Value, text: &str) -> 
 
 async fn ask(fake: &Arc<Fake>, to: &mpsc::Sender<String>) -> Value {
     let key = format!("ask-{}", fake.next.fetch_add(1, Ordering::SeqCst));
-    let (sender, answered) = oneshot::channel();
+    let (sender, responded) = oneshot::channel();
     fake.asks.lock().unwrap().insert(key.clone(), sender);
-    let question = json!({"jsonrpc": "2.0", "id": key, "method": "elicitation/create",
+    let server_request = json!({"jsonrpc": "2.0", "id": key, "method": "elicitation/create",
         "params": {"message": "who?", "requestedSchema": {"type": "object", "properties": {}}}});
-    to.send(event(&question)).await.unwrap();
-    answered.await.unwrap_or_default()
+    to.send(event(&server_request)).await.unwrap();
+    responded.await.unwrap_or_default()
 }
 
 async fn legacy_stream(fake: &Arc<Fake>, name: &str, value: &Value) -> Response {
@@ -374,7 +374,7 @@ async fn legacy_stream(fake: &Arc<Fake>, name: &str, value: &Value) -> Response 
     let token = value["params"]["_meta"]["progressToken"].clone();
     tokio::spawn(async move {
         let done = |word: &str| {
-            let message = answer(&id, &json!({"content": [{"type": "text", "text": word}]}).to_string());
+            let message = reply(&id, &json!({"content": [{"type": "text", "text": word}]}).to_string());
             format!("data: {message}\n\n")
         };
         let notify = |method: &str, params: Value| {
@@ -395,7 +395,7 @@ async fn legacy_stream(fake: &Arc<Fake>, name: &str, value: &Value) -> Response 
             }
             "ask" => {
                 let got = ask(&fake, &sender).await;
-                let message = answer(&id, &json!({"answered": got}).to_string());
+                let message = reply(&id, &json!({"answered": got}).to_string());
                 sender.send(format!("data: {message}\n\n")).await.unwrap();
             }
             "poll" => sender.send(format!("id: poll-{id}\nretry: 30\ndata:\n\n")).await.unwrap(),
@@ -432,7 +432,7 @@ async fn modern(fake: &Arc<Fake>, value: &Value, text: &str) -> Response {
     if let Some(response) = task(fake, value, true) {
         return response;
     }
-    let ok = |result: &str| json_response(StatusCode::OK, answer(&id, result));
+    let ok = |result: &str| json_response(StatusCode::OK, reply(&id, result));
     match value["method"].as_str().unwrap() {
         "server/discover"
             if fake
@@ -466,7 +466,7 @@ async fn modern(fake: &Arc<Fake>, value: &Value, text: &str) -> Response {
                 Value::Null => ok(&json!({"resultType": "input_required", "inputRequests": {
                     "who": {"method": "elicitation/create", "params": {"message": "who?"}}}})
                 .to_string()),
-                answers => ok(&json!({"answered": answers["who"]}).to_string()),
+                replies => ok(&json!({"answered": replies["who"]}).to_string()),
             },
             "bad" => error(
                 StatusCode::BAD_REQUEST,

@@ -8,9 +8,9 @@ usage: fake_speaker.py CONTROL [legacy|modern]
 CONTROL: path of a Unix socket that the test listens on; then the only protocol era to speak
 
 The control socket takes one JSON object a line and answers each with one, once the client has read everything that
-was said before (a ping goes behind it and its answer is awaited):
-{"await": NAME}, {"await_cancel": NAME}, {"await_answer": TAG}: until that call, its cancellation, or the answer to that
-question has arrived
+was said before (a ping goes behind it and its response is awaited):
+{"await": NAME}, {"await_cancel": NAME}, {"await_answer": TAG}: until that call, its cancellation, or the response to that
+server request has arrived
 {"say": "log"|"question"|"progress", "call": NAME, "tag": TAG}, {"answer": NAME}, {"answers": true}
 {"finish": NAME, "tell": BOOL}: that task is completed, and whether a notification tells it; {"tasks": true}
 """

@@ -1,4 +1,4 @@
-"""An MCP server over stdio for tests, whose tools give correct or invalid answers on request. Standard library only.
+"""An MCP server over stdio for tests, whose tools give correct or invalid responses on request. Standard library only.
 
 usage: fake_stdio.py [--eras legacy,modern] [--lock] [--grandchild] [--refuse-start] [--hold-start-with FILE]
 --lock: the first era that is spoken on the connection is the only one (as the Python SDK does).
@@ -78,7 +78,7 @@ def ask(request, method, params):
 
 
 def survey(request, answers):
-    """Asks `each` questions at the same time, `rounds` times, and returns all answers."""
+    """Asks `each` server requests at the same time, `rounds` times, and returns all responses."""
     arguments, number = request["params"]["arguments"], len(answers)
     if number == arguments["rounds"] * arguments["each"]:
         return answer(request, {"answers": answers})

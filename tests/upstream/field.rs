@@ -53,7 +53,7 @@ async fn a_busy_server_that_reports_progress_is_not_ended() {
         // The third causes a ping, which times out before the fifth does.
         for _ in 0..5 {
             let late = bob.call(&provider, "echo", "{}").await;
-            assert!(late.fault().message.contains("no answer within 300 ms"), "{late:?}");
+            assert!(late.error().message.contains("no response within 300 ms"), "{late:?}");
         }
         std::fs::write(&done, "").unwrap();
     };
@@ -63,7 +63,7 @@ async fn a_busy_server_that_reports_progress_is_not_ended() {
 }
 
 #[tokio::test]
-async fn the_tools_of_a_modern_upstream_stay_if_a_proxy_answers_for_it_while_it_restarts() {
+async fn the_tools_of_a_modern_upstream_stay_if_a_proxy_responds_for_it_while_it_restarts() {
     let server = serve("legacy modern").await;
     let mut options = quick(at_url("web", &server.url));
     options.restart_ms = (20, 100);
@@ -72,11 +72,11 @@ async fn the_tools_of_a_modern_upstream_stay_if_a_proxy_answers_for_it_while_it_
     client.call(&provider, "echo", "{}").await.result();
     let port = server.port;
     server.stop().await;
-    client.call(&provider, "echo", "{}").await.fault();
+    client.call(&provider, "echo", "{}").await.error();
     let server = serve_at("legacy modern", port).await;
     server.fake.discoveries_refused.store(2, Ordering::Relaxed);
     let is_over = || server.fake.discoveries_refused.load(Ordering::Relaxed) == 0;
-    eventually("the proxy has answered twice", is_over).await;
+    eventually("the proxy has responded twice", is_over).await;
     eventually("it is ready", || upstreams.health()[0].state == HealthState::Ready).await;
     assert_eq!(upstreams.health()[0].eras, ["modern", "legacy"]);
     assert_eq!(names(&provider.catalog(Era::Modern).borrow().clone()), ["echo"]);
@@ -157,8 +157,8 @@ async fn a_program_has_the_configured_time_for_its_start() {
     (options.upstream.command, options.upstream.args) = (Some("sleep".to_owned()), vec!["60".to_owned()]);
     options.upstream.start_timeout_s = 1;
     let (upstreams, _provider) = start_one(options);
-    let why = || upstreams.health()[0].last_error.clone().unwrap_or_default();
-    eventually("it took too long", || why().contains("no answer within 1000 ms")).await;
+    let reason = || upstreams.health()[0].last_error.clone().unwrap_or_default();
+    eventually("it took too long", || reason().contains("no response within 1000 ms")).await;
     upstreams.stop().await;
 }
 
@@ -193,7 +193,7 @@ async fn a_call_finds_a_server_that_is_back_before_the_next_try_is_due() {
         let port = server.port;
         server.stop().await;
         for _ in 0..12 {
-            client.call(&provider, "echo", "{}").await.fault();
+            client.call(&provider, "echo", "{}").await.error();
         }
         let _server = serve_at("legacy modern", port).await;
         client.call(&provider, "echo", "{}").await.result();
@@ -223,7 +223,7 @@ async fn a_hung_child_is_found_by_a_ping_and_replaced() {
     let pid = clock::stopped(client.call(&provider, "pids", "{}")).await.result()["pid"].as_u64().unwrap();
     signal(pid, rustix::process::Signal::STOP);
     for _ in 0..3 {
-        assert!(client.call(&provider, "pids", "{}").await.fault().message.contains("no answer within"));
+        assert!(client.call(&provider, "pids", "{}").await.error().message.contains("no response within"));
     }
     eventually("it is started again", || upstreams.health()[0].restarts >= 1).await;
     eventually("it is ready", || upstreams.health()[0].state == HealthState::Ready).await;
@@ -247,11 +247,11 @@ async fn a_slow_call_does_not_make_a_child_suspect_that_answers_others() {
     };
     let before = clock::stopped(pings()).await;
     for _ in 0..3 {
-        client.call(&provider, "hang", "{}").await.fault();
+        client.call(&provider, "hang", "{}").await.error();
     }
-    // The child has all the time that it needs to answer the ping.
+    // The child has all the time that it needs to respond to the ping.
     clock::stopped(async { while pings().await == before {} }).await;
-    client.call(&provider, "hang", "{}").await.fault();
+    client.call(&provider, "hang", "{}").await.error();
     assert_eq!(clock::stopped(client.call(&provider, "pids", "{}")).await.result()["pid"], pid);
     assert_eq!(upstreams.health()[0].restarts, 0);
     upstreams.stop().await;
@@ -264,7 +264,7 @@ async fn the_first_refused_connection_sets_an_upstream_down() {
     let client = Client::modern();
     client.call(&provider, "echo", "{}").await.result();
     server.stop().await;
-    client.call(&provider, "echo", "{}").await.fault();
+    client.call(&provider, "echo", "{}").await.error();
     eventually("it is down", || upstreams.health()[0].state == HealthState::Down).await;
     assert!(upstreams.health()[0].last_error.as_ref().unwrap().contains("refused"));
     upstreams.stop().await;
@@ -276,7 +276,7 @@ async fn calls_wait_for_a_child_that_served_and_died() {
     let client = Client::legacy();
     for _ in 0..4 {
         client.call(&provider, "echo", "{}").await.result();
-        client.call(&provider, "die", "{}").await.fault();
+        client.call(&provider, "die", "{}").await.error();
         client.call(&provider, "echo", "{}").await.result();
     }
     upstreams.stop().await;
@@ -314,8 +314,8 @@ async fn lists_and_calls_wait_for_an_upstream_that_starts_for_the_first_time() {
         router.routes().started(Era::Legacy).await;
         assert_eq!(echoes(&router), ["slow__echo", "quick__echo"]);
     };
-    let (answer, ()) = tokio::join!(call(&router, "slow__echo"), listing);
-    answer.unwrap();
+    let (reply, ()) = tokio::join!(call(&router, "slow__echo"), listing);
+    reply.unwrap();
     upstreams.stop().await;
 }
 
@@ -369,8 +369,8 @@ async fn one_hung_upstream_delays_no_other() {
         let (request, router, caller) = (client.request(method, params), &router, &client.caller);
         async move {
             let (responder, _outbox) = Responder::new(None, CancellationToken::new());
-            let answer = router.routes().serve(&request, caller, &responder).await;
-            answer.map(|result| result.get().to_owned())
+            let reply = router.routes().serve(&request, caller, &responder).await;
+            reply.map(|result| result.get().to_owned())
         }
     };
     let both = async {
@@ -382,7 +382,7 @@ async fn one_hung_upstream_delays_no_other() {
 }
 
 #[tokio::test]
-async fn progress_on_another_stream_than_the_answer_is_not_lost() {
+async fn progress_on_another_stream_than_the_response_is_not_lost() {
     clock::steady();
     let server = serve("legacy").await;
     let (upstreams, provider) = start_one(quick(at_url("web", &server.url)));
@@ -393,8 +393,8 @@ async fn progress_on_another_stream_than_the_answer_is_not_lost() {
     let in_time = client.call_with_token(&provider, "progress_apart", "1").await.frames.len() as u64;
     eventually("it came", || upstreams.health()[0].counts.dropped + in_time == 1).await;
     for _ in 0..20 {
-        let answer = client.call_with_token(&provider, "progress_apart", "1").await;
-        assert_eq!(answer.methods(), ["notifications/progress"], "{answer:?}");
+        let reply = client.call_with_token(&provider, "progress_apart", "1").await;
+        assert_eq!(reply.methods(), ["notifications/progress"], "{reply:?}");
     }
     upstreams.stop().await;
 }
@@ -404,12 +404,12 @@ async fn calls_answered_by_event_streams_share_connections() {
     clock::steady();
     let server = quirky(
         |_, request, response| {
-            let answer = Bytes::from(format!("data: {response}\n\n"));
+            let reply = Bytes::from(format!("data: {response}\n\n"));
             let end = async {
                 tokio::time::sleep(Duration::from_millis(2)).await;
                 Ok::<_, std::convert::Infallible>(Bytes::from(": end\n\n"))
             };
-            let stream = futures_util::stream::iter([Ok(answer)]).chain(futures_util::stream::once(end));
+            let stream = futures_util::stream::iter([Ok(reply)]).chain(futures_util::stream::once(end));
             let body = Body::from_stream(stream);
             (request["method"] == "tools/call")
                 .then(|| ([("content-type", "text/event-stream")], body).into_response())
@@ -421,7 +421,7 @@ async fn calls_answered_by_event_streams_share_connections() {
     let client = Client::legacy();
     for _ in 0..50 {
         client.call(&provider, "echo", "{}").await.result();
-        // A client that waits for the answer and then thinks, if only for a moment.
+        // A client that waits for the response and then thinks, if only for a moment.
         tokio::time::sleep(Duration::from_millis(10)).await;
     }
     let peers = server.peers.lock().unwrap().len();
@@ -461,7 +461,7 @@ async fn a_server_that_restarts_often_leaves_no_open_files_or_sessions() {
             before = open_files();
         }
         server.stop().await;
-        modern.call(&provider, "echo", "{}").await.fault();
+        modern.call(&provider, "echo", "{}").await.error();
         eventually("it is down", || upstreams.health()[0].state == HealthState::Down).await;
         server = serve_at("legacy modern", port).await;
     }
@@ -491,11 +491,11 @@ async fn cancelled_calls_leave_no_files_permits_or_processes() {
             let hang = r#"{"name":"hang"}"#;
             let calls = (0..50).map(|_| client.send_until(&provider, "tools/call", hang, stop.clone()));
             let cancelling = async {
-                eventually("they run", || upstreams.health()[0].running == 50).await;
+                eventually("they run", || upstreams.health()[0].in_flight == 50).await;
                 stop.cancel();
             };
             tokio::join!(futures_util::future::join_all(calls), cancelling);
-            eventually("their places are free", || upstreams.health()[0].running == 0).await;
+            eventually("their slots are free", || upstreams.health()[0].in_flight == 0).await;
         }
         client.call(&provider, "echo", "{}").await.result();
         // Idle connections are kept for 4 s.
@@ -504,7 +504,7 @@ async fn cancelled_calls_leave_no_files_permits_or_processes() {
     }
 }
 
-/// A server of revision 2024-11-05: a GET of `/sse` brings an address and then all answers.
+/// A server of revision 2024-11-05: a GET of `/sse` brings an address and then all responses.
 async fn old_server() -> (String, JoinHandle<()>) {
     let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
     let url = format!("http://{}/sse", listener.local_addr().unwrap());
@@ -532,10 +532,10 @@ async fn old_server() -> (String, JoinHandle<()>) {
             _ => Value::Null,
         };
         if request.get("id").is_some() {
-            let mut answer = json!({"jsonrpc": "2.0", "id": request["id"], "result": result});
+            let mut reply = json!({"jsonrpc": "2.0", "id": request["id"], "result": result});
             if result.is_null() {
                 let error = json!({"code": -32601, "message": "no"});
-                answer = json!({"jsonrpc": "2.0", "id": request["id"], "error": error});
+                reply = json!({"jsonrpc": "2.0", "id": request["id"], "error": error});
             }
             let to: usize = uri.query().unwrap().trim_start_matches("id=").parse().unwrap();
             if request["params"]["arguments"]["dies"] == true {
@@ -545,7 +545,7 @@ async fn old_server() -> (String, JoinHandle<()>) {
                 return (StatusCode::ACCEPTED, "Accepted");
             }
             let stream = streams.lock().unwrap()[to].clone();
-            stream.send(format!("event: message\ndata: {answer}\n\n")).await.unwrap();
+            stream.send(format!("event: message\ndata: {reply}\n\n")).await.unwrap();
         }
         (StatusCode::ACCEPTED, "Accepted")
     };
@@ -577,7 +577,7 @@ async fn a_session_whose_event_stream_fell_silent_gets_a_new_one() {
     let (upstreams, provider) = start_one(options);
     let client = Client::legacy();
     client.call(&provider, "echo", "{}").await.text();
-    client.call(&provider, "echo", r#"{"dies":true}"#).await.fault();
+    client.call(&provider, "echo", r#"{"dies":true}"#).await.error();
     let mut failed = 0;
     while client.call(&provider, "echo", "{}").await.outcome.is_err() {
         failed += 1;

@@ -27,8 +27,8 @@ async fn results_pass_unchanged_in_both_eras_and_on_one_line() {
     let server = serve("legacy modern").await;
     let (upstreams, provider) = start_one(at(&server.url));
     for client in [Client::legacy(), Client::modern()] {
-        let answer = client.call(&provider, "echo", "{}").await;
-        let result = answer.outcome.unwrap();
+        let reply = client.call(&provider, "echo", "{}").await;
+        let result = reply.outcome.unwrap();
         assert_eq!(result.get(), r#"{"content":[],"big":123456789012345678901234567890,"kept": 1.000}"#);
         let params = r#"{"name":"seen","zz":123456789012345678901234567890,"arguments":{"b":1.50,"a":[ ]}}"#;
         let seen = client.send(&provider, "tools/call", params).await.result()["text"].to_string();
@@ -84,12 +84,12 @@ async fn progress_logs_and_errors_pass_in_both_eras() {
     let (upstreams, provider) = start_one(at(&server.url));
     for mut client in [Client::legacy(), Client::modern()] {
         client.caller.log_level = Some(LogLevel::Debug);
-        let answer = client.call_with_token(&provider, "progress", "\"t\"").await;
-        assert_eq!((answer.text().as_str(), answer.methods()), ("done", vec!["notifications/progress"; 3]));
-        assert!(answer.frames.iter().all(|frame| frame["params"]["progressToken"] == "t"));
+        let reply = client.call_with_token(&provider, "progress", "\"t\"").await;
+        assert_eq!((reply.text().as_str(), reply.methods()), ("done", vec!["notifications/progress"; 3]));
+        assert!(reply.frames.iter().all(|frame| frame["params"]["progressToken"] == "t"));
         assert_eq!(client.call(&provider, "log", "{}").await.methods(), ["notifications/message"]);
-        let fault = client.call(&provider, "fail", "{}").await;
-        assert_eq!((fault.fault().code, &*fault.fault().message), (-32055, "I failed"));
+        let error = client.call(&provider, "fail", "{}").await;
+        assert_eq!((error.error().code, &*error.error().message), (-32055, "I failed"));
     }
     upstreams.stop().await;
 }
@@ -100,25 +100,25 @@ async fn modern_errors_keep_their_status_where_the_protocol_gives_it_meaning() {
     let (upstreams, provider) = start_one(at(&server.url));
     let client = Client::modern();
     for (tool, code, status) in [("bad", -32021, 400), ("gone", -32601, 404), ("fail", -32055, 200)] {
-        let answer = client.call(&provider, tool, "{}").await;
-        assert_eq!((answer.fault().code, answer.fault().status), (code, status), "{tool}");
+        let reply = client.call(&provider, tool, "{}").await;
+        assert_eq!((reply.error().code, reply.error().status), (code, status), "{tool}");
     }
-    let data = client.call(&provider, "bad", "{}").await.fault().data.clone().unwrap();
+    let data = client.call(&provider, "bad", "{}").await.error().data.clone().unwrap();
     assert_eq!(data.get(), r#"{"requiredCapabilities":{"sampling":{}}}"#);
     upstreams.stop().await;
 }
 
 #[tokio::test]
-async fn questions_on_either_stream_are_put_to_the_client_and_answers_posted_back() {
+async fn server_requests_on_either_stream_are_put_to_the_client_and_responses_posted_back() {
     let server = serve("legacy").await;
     let (upstreams, provider) = start_one(at(&server.url));
     let client = Client::legacy()
-        .answering(|_| Some(json!({"result": {"action": "accept", "content": {"name": "Ada"}}})));
+        .responding(|_| Some(json!({"result": {"action": "accept", "content": {"name": "Ada"}}})));
     client.call(&provider, "echo", "{}").await.result();
     eventually("the GET streams are open", || server.fake.get_count() == 2).await;
     for tool in ["ask", "ask_on_get"] {
-        let answer = client.call(&provider, tool, "{}").await.result();
-        assert_eq!(answer["answered"]["result"]["content"]["name"], "Ada", "{tool}");
+        let reply = client.call(&provider, tool, "{}").await.result();
+        assert_eq!(reply["answered"]["result"]["content"]["name"], "Ada", "{tool}");
     }
     upstreams.stop().await;
 }
@@ -127,24 +127,24 @@ async fn questions_on_either_stream_are_put_to_the_client_and_answers_posted_bac
 async fn a_stream_closed_for_polling_hangs_up_on_the_client_and_the_result_still_comes() {
     let server = serve("legacy").await;
     let (upstreams, provider) = start_one(at(&server.url));
-    let answer = Client::legacy().call(&provider, "poll", "{}").await;
-    assert_eq!(answer.text(), "polled");
-    assert_eq!(answer.frames, [json!({"hangup": 30})]);
+    let reply = Client::legacy().call(&provider, "poll", "{}").await;
+    assert_eq!(reply.text(), "polled");
+    assert_eq!(reply.frames, [json!({"hangup": 30})]);
     upstreams.stop().await;
 }
 
 #[tokio::test]
-async fn a_stream_cut_before_the_answer_is_one_error() {
+async fn a_stream_cut_before_the_response_is_one_error() {
     let server = serve("legacy modern").await;
     let (upstreams, provider) = start_one(at(&server.url));
     for client in [Client::legacy(), Client::modern()] {
-        let answer = client.call(&provider, "cut", "{}").await;
-        assert!(answer.fault().message.contains("closed the stream before the answer"), "{answer:?}");
-        assert!(answer.fault().message.contains("\"web\""));
+        let reply = client.call(&provider, "cut", "{}").await;
+        assert!(reply.error().message.contains("closed the stream before the response"), "{reply:?}");
+        assert!(reply.error().message.contains("\"web\""));
     }
-    let answer = Client::legacy().call(&provider, "refuse", "{}").await;
-    assert!(answer.fault().message.contains("HTTP 502"), "{answer:?}");
-    assert_eq!((answer.fault().code, answer.fault().status), (-32603, 200));
+    let reply = Client::legacy().call(&provider, "refuse", "{}").await;
+    assert!(reply.error().message.contains("HTTP 502"), "{reply:?}");
+    assert_eq!((reply.error().code, reply.error().status), (-32603, 200));
     upstreams.stop().await;
 }
 
@@ -153,8 +153,8 @@ async fn a_call_during_which_the_server_restarts_does_not_run_again() {
     let server = serve("legacy").await;
     let (upstreams, provider) = start_one(at(&server.url));
     let client = Client::legacy();
-    let answer = client.call(&provider, "restart", "{}").await;
-    assert!(answer.fault().message.contains("HTTP 404"), "{answer:?}");
+    let reply = client.call(&provider, "restart", "{}").await;
+    assert!(reply.error().message.contains("HTTP 404"), "{reply:?}");
     assert_eq!(server.fake.of_method("tools/call").len(), 1);
     client.call(&provider, "echo", "{}").await.result();
     upstreams.stop().await;
@@ -169,7 +169,7 @@ async fn lies_on_a_stream_are_counted_and_the_truth_arrives() {
     let client = Client::legacy();
     assert_eq!(client.call(&provider, "lie", "{}").await.text(), "truth");
     let counts = upstreams.health()[0].counts;
-    assert_eq!((counts.unasked, counts.invalid), (1, 2));
+    assert_eq!((counts.unexpected, counts.invalid), (1, 2));
     client.call(&provider, "echo", "{}").await.result();
     upstreams.stop().await;
 }
@@ -184,11 +184,11 @@ async fn a_cancelled_call_closes_its_stream_or_sends_a_cancellation() {
         let stop = CancellationToken::new();
         let calls = server.fake.of_method("tools/call").len();
         let hanging = client.send_until(&provider, "tools/call", r#"{"name":"hang"}"#, stop.clone());
-        let (answer, ()) = tokio::join!(hanging, async {
+        let (reply, ()) = tokio::join!(hanging, async {
             eventually("the call arrived", || server.fake.of_method("tools/call").len() > calls).await;
             stop.cancel();
         });
-        assert!(answer.outcome.is_err());
+        assert!(reply.outcome.is_err());
     }
     eventually("it was told", || server.fake.of_method("notifications/cancelled").len() == 1).await;
     let cancelled = server.fake.of_method("notifications/cancelled").remove(0);
@@ -307,11 +307,11 @@ async fn an_unreachable_upstream_fails_fast_and_recovers() {
     let (upstreams, providers) = start(vec![options, fake("other", &[])]);
     eventually("it is down", || upstreams.health()[0].state == HealthState::Down).await;
     let before = tokio::time::Instant::now();
-    let answer = Client::legacy().call(&providers[0], "echo", "{}").await;
+    let reply = Client::legacy().call(&providers[0], "echo", "{}").await;
     // On the steady clock. The call waits for one new attempt, which is due after 50 ms.
     assert!(before.elapsed() < Duration::from_millis(300), "{:?}", before.elapsed());
-    assert!(answer.fault().message.contains("refused"), "{answer:?}");
-    assert!(!answer.fault().message.contains("hunter2"));
+    assert!(reply.error().message.contains("refused"), "{reply:?}");
+    assert!(!reply.error().message.contains("hunter2"));
     Client::legacy().call(&providers[1], "echo", "{}").await.result();
     let _server = serve_at("legacy modern", port).await;
     eventually("it is ready", || upstreams.health()[0].state == HealthState::Ready).await;
@@ -320,15 +320,15 @@ async fn an_unreachable_upstream_fails_fast_and_recovers() {
 }
 
 #[tokio::test]
-async fn a_call_without_answer_ends_with_one_error_in_time() {
+async fn a_call_without_response_ends_with_one_error_in_time() {
     clock::steady();
     let server = serve("legacy modern").await;
     let mut options = at(&server.url);
     options.upstream.timeout_ms = 300;
     let (upstreams, provider) = start_one(options);
     for client in [Client::legacy(), Client::modern()] {
-        let answer = client.call(&provider, "hang", "{}").await;
-        assert!(answer.fault().message.contains("no answer within 300 ms"), "{answer:?}");
+        let reply = client.call(&provider, "hang", "{}").await;
+        assert!(reply.error().message.contains("no response within 300 ms"), "{reply:?}");
     }
     eventually("the legacy one is cancelled", || server.fake.of_method("notifications/cancelled").len() == 1)
         .await;
@@ -340,7 +340,7 @@ async fn an_error_tells_whether_the_call_may_have_run() {
     let (upstreams, provider) = start_one(fake("up", &[]));
     let client = Client::legacy();
     let died = client.call(&provider, "die", "{}").await;
-    let data = died.fault().data.as_ref().unwrap().get().to_owned();
+    let data = died.error().data.as_ref().unwrap().get().to_owned();
     assert_eq!(data, r#"{"mayHaveRun":true,"upstream":"up"}"#);
     upstreams.stop().await;
     let server = serve("legacy modern").await;
@@ -350,7 +350,7 @@ async fn an_error_tells_whether_the_call_may_have_run() {
     }
     server.stop().await;
     let refused = Client::modern().call(&provider, "echo", "{}").await;
-    let data = refused.fault().data.as_ref().unwrap().get().to_owned();
+    let data = refused.error().data.as_ref().unwrap().get().to_owned();
     assert_eq!(data, r#"{"mayHaveRun":false,"upstream":"web"}"#, "{refused:?}");
     upstreams.stop().await;
 }
@@ -375,7 +375,7 @@ async fn ten_thousand_notifications_take_one_socket_and_the_newest_arrive() {
     let client = Client::legacy();
     client.call(&provider, "seen", "{}").await.result();
     for number in 0..10_000 {
-        // The token of a question of this upstream.
+        // The token of a server request of this upstream.
         let params = format!(r#"{{"progressToken":"web/1","progress":{number}}}"#);
         client.notify_with(&provider, "notifications/progress", &params);
         client.notify(&provider, "notifications/roots/list_changed");

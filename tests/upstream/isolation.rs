@@ -35,7 +35,7 @@ const TASKS_MAX: usize = 2;
 const STEP_MS: u64 = 600;
 const SILENT_STEPS: u32 = 2;
 const CALL_STEPS: u32 = 3;
-/// Time for which the questions to a modern client are gathered.
+/// Time for which the server requests to a modern client are gathered.
 const GATHERING: Duration = Duration::from_millis(20);
 
 /// A call at the child.
@@ -136,8 +136,8 @@ impl Run {
         let call = &mut self.calls[at];
         let Some(waiting) = call.waiting.take() else { return };
         call.cancelled.cancel();
-        let fault = waiting.await.unwrap().expect_err(&call.name);
-        assert!(fault.message.contains("cancelled"), "{}: {fault}", call.name);
+        let error = waiting.await.unwrap().expect_err(&call.name);
+        assert!(error.message.contains("cancelled"), "{}: {error}", call.name);
         self.speaker.obey(json!({ "await_cancel": call.name })).await;
     }
 
@@ -150,8 +150,8 @@ impl Run {
                 continue;
             }
             let waiting = tokio::time::timeout(SOON, call.waiting.take().unwrap()).await;
-            let fault = waiting.expect("waits too long").unwrap().expect_err(&call.name);
-            assert!(fault.message.contains("no answer within"), "{}: {fault}", call.name);
+            let error = waiting.expect("waits too long").unwrap().expect_err(&call.name);
+            assert!(error.message.contains("no response within"), "{}: {error}", call.name);
             let counted =
                 if call.age < CALL_STEPS { &mut self.tally.silent } else { &mut self.tally.too_long };
             *counted += 1;
@@ -159,14 +159,14 @@ impl Run {
         }
     }
 
-    async fn answer(&mut self) {
+    async fn respond(&mut self) {
         let at = self.below(self.calls.len());
         let call = self.calls.remove(at);
         self.speaker.obey(json!({ "answer": call.name })).await;
         let mut result = None;
         if let Some(waiting) = call.waiting {
             let outcome = waiting.await.unwrap();
-            result = Some(outcome.unwrap_or_else(|fault| panic!("{}: {fault}", call.name)));
+            result = Some(outcome.unwrap_or_else(|error| panic!("{}: {error}", call.name)));
         }
         if call.is_task {
             self.tasks.push(Task::made(&call.name, call.person, result.as_ref()));
@@ -212,7 +212,7 @@ impl Run {
         let is_due = reader.is_some() && (what != "question" || can_be_asked);
         if is_due {
             if what == "question" && is_modern {
-                // Questions are gathered for a moment.
+                // Server requests are gathered for a moment.
                 while !self.people[person].has_heard(&tag) {
                     tokio::task::spawn_blocking(|| std::thread::sleep(Duration::from_millis(2)))
                         .await
@@ -240,7 +240,7 @@ impl Run {
             _ if self.calls.is_empty() => self.begin().await,
             0..=3 if !is_full => self.begin().await,
             4 => self.give_up().await,
-            5..=6 => self.answer().await,
+            5..=6 => self.respond().await,
             7..=8 => self.pass_time().await,
             9..=11 => self.task_step().await,
             _ => self.say().await,
@@ -263,14 +263,14 @@ impl Run {
     /// Also once all calls are answered; and who was asked answered in its own name.
     async fn judge(&mut self, seed: u64) {
         while !self.calls.is_empty() {
-            self.answer().await;
+            self.respond().await;
         }
         self.judge_heard(seed);
-        let answers = self.speaker.obey(json!({ "answers": true })).await;
-        for answer in answers["answers"].as_array().unwrap() {
-            let name = &answer["result"]["content"]["name"];
-            let tag = answer["tag"].as_str().unwrap();
-            assert!(name.as_str().is_none_or(|name| tag.ends_with(name)), "seed {seed}: {answer}");
+        let replies = self.speaker.obey(json!({ "answers": true })).await;
+        for reply in replies["answers"].as_array().unwrap() {
+            let name = &reply["result"]["content"]["name"];
+            let tag = reply["tag"].as_str().unwrap();
+            assert!(name.as_str().is_none_or(|name| tag.ends_with(name)), "seed {seed}: {reply}");
         }
         self.judge_tasks(seed).await;
         self.tally.tasks = self.tasks.len();
@@ -294,7 +294,7 @@ async fn run(seed: u64, only: Option<Era>) -> Tally {
     options.call_max_ms = STEP_MS * u64::from(CALL_STEPS) - STEP_MS / 2;
     // The child speaks for cancelled calls for ever.
     options.abandoned_permit_ms = 3_600_000;
-    // Time passes here while the child has none to answer a ping.
+    // Time passes here while the child has none to respond to a ping.
     options.late_calls_max = u32::MAX;
     let (upstreams, provider) = start_one(options);
     let speaker = Speaker::accept(&listener).await;

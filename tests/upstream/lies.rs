@@ -1,15 +1,15 @@
-//! Upstreams that send invalid answers: no client gets the answer of another, and other calls continue.
+//! Upstreams that send invalid responses: no client gets the response of another, and other calls continue.
 
 use crate::support::{Client, eventually, fake, start_one};
 
 #[tokio::test]
-async fn unexpected_answers_are_counted_and_change_nothing() {
+async fn unexpected_responses_are_counted_and_change_nothing() {
     let (upstreams, provider) = start_one(fake("up", &[]));
     let client = Client::legacy();
     assert_eq!(client.call(&provider, "unknown_id", "{}").await.text(), "truth");
     assert_eq!(client.call(&provider, "twice", "{}").await.text(), "first");
     client.call(&provider, "echo", "{}").await.result();
-    assert_eq!(upstreams.health()[0].counts.unasked, 4);
+    assert_eq!(upstreams.health()[0].counts.unexpected, 4);
     upstreams.stop().await;
 }
 
@@ -25,13 +25,13 @@ async fn invalid_lines_are_counted_and_the_child_stays_in_use() {
 }
 
 #[tokio::test]
-async fn an_answer_that_cannot_be_read_is_an_error_at_once_not_a_timeout() {
+async fn a_response_that_cannot_be_read_is_an_error_at_once_not_a_timeout() {
     let (upstreams, provider) = start_one(fake("up", &[]));
     let client = Client::legacy();
-    let answer = client.call(&provider, "oversize_answer", "{}").await;
-    assert!(answer.fault().message.contains("longer than 16777216 bytes"), "{answer:?}");
-    let answer = client.call(&provider, "deep", "{}").await;
-    assert!(answer.fault().message.contains("nested deeper"), "{answer:?}");
+    let reply = client.call(&provider, "oversize_answer", "{}").await;
+    assert!(reply.error().message.contains("longer than 16777216 bytes"), "{reply:?}");
+    let reply = client.call(&provider, "deep", "{}").await;
+    assert!(reply.error().message.contains("nested deeper"), "{reply:?}");
     upstreams.stop().await;
 }
 
@@ -39,18 +39,18 @@ async fn an_answer_that_cannot_be_read_is_an_error_at_once_not_a_timeout() {
 async fn a_flood_of_notifications_is_bounded_and_the_result_still_comes() {
     let (upstreams, provider) = start_one(fake("up", &[]));
     let client = Client::legacy();
-    let answer = client.call(&provider, "flood", r#"{"count":50000}"#).await;
-    assert_eq!(answer.text(), "flooded");
+    let reply = client.call(&provider, "flood", r#"{"count":50000}"#).await;
+    assert_eq!(reply.text(), "flooded");
     let dropped = upstreams.health()[0].counts.dropped;
-    assert_eq!(answer.frames.len() as u64 + dropped, 50_000);
+    assert_eq!(reply.frames.len() as u64 + dropped, 50_000);
     upstreams.stop().await;
 }
 
 #[tokio::test]
 async fn progress_with_an_unknown_token_is_dropped() {
     let (upstreams, provider) = start_one(fake("up", &[]));
-    let answer = Client::legacy().call(&provider, "orphan_progress", "{}").await;
-    assert_eq!((answer.text().as_str(), answer.frames.len()), ("ok", 0));
+    let reply = Client::legacy().call(&provider, "orphan_progress", "{}").await;
+    assert_eq!((reply.text().as_str(), reply.frames.len()), ("ok", 0));
     assert_eq!(upstreams.health()[0].counts.dropped, 2);
     upstreams.stop().await;
 }
@@ -60,6 +60,6 @@ async fn a_flood_on_stderr_delays_no_client() {
     let (upstreams, provider) = start_one(fake("up", &[]));
     let client = Client::legacy();
     assert_eq!(client.call(&provider, "stderr", r#"{"lines":2000}"#).await.text(), "ok");
-    eventually("no call is left", || upstreams.health()[0].running == 0).await;
+    eventually("no call is left", || upstreams.health()[0].in_flight == 0).await;
     upstreams.stop().await;
 }

@@ -12,7 +12,6 @@
 #[global_allocator]
 static ALLOCATOR: tikv_jemallocator::Jemalloc = tikv_jemallocator::Jemalloc;
 
-mod answers;
 mod bridge;
 #[path = "../common/clock.rs"]
 mod clock;
@@ -28,6 +27,7 @@ mod once;
 #[path = "../common/open_files.rs"]
 mod open_files;
 mod quirky;
+mod responses;
 mod shares;
 mod stdio;
 mod support;

@@ -14,7 +14,7 @@ use serde_json::{Value, json};
 
 use crate::field::cycles;
 use crate::quirky::{GONE, Quirk, at, compressed, quirky, typed};
-use crate::support::{Answer, Client, start_one};
+use crate::support::{Client, Reply, start_one};
 
 /// Times that each call has run, and those that were refused because the session was lost.
 static RUNS: Mutex<Option<HashMap<u64, u32>>> = Mutex::new(None);
@@ -75,9 +75,9 @@ fn serve(request: &Value, response: &Value) -> Option<Response> {
 const LOST: u64 = 1 << 32;
 
 /// Checks that the client was told what happened. False: the machine was too slow for the way to show.
-fn check(way: u64, call: u64, answer: &Answer) -> bool {
+fn check(way: u64, call: u64, reply: &Reply) -> bool {
     let runs = runs(call, 0);
-    let told = match &answer.outcome {
+    let told = match &reply.outcome {
         Ok(_) => "a result".to_owned(),
         Err(error) if error.message == "no session for this customer" => "its error".to_owned(),
         Err(error) => {
@@ -91,12 +91,12 @@ fn check(way: u64, call: u64, answer: &Answer) -> bool {
         7..=12 => (1, "mayHaveRun true"),
         _ => (1, "a result"),
     };
-    let is_late = answer.outcome.as_ref().is_err_and(|error| error.message.contains("no answer within"));
+    let is_late = reply.outcome.as_ref().is_err_and(|error| error.message.contains("no response within"));
     if is_late && (way != 12 || runs == 0) {
-        assert!(runs <= 1 && told == "mayHaveRun true", "call {call}, way {way}, {runs} runs: {answer:?}");
+        assert!(runs <= 1 && told == "mayHaveRun true", "call {call}, way {way}, {runs} runs: {reply:?}");
         return false;
     }
-    assert_eq!((runs, told.as_str()), expected, "call {call}, way {way}: {answer:?}");
+    assert_eq!((runs, told.as_str()), expected, "call {call}, way {way}: {reply:?}");
     true
 }
 

@@ -1,4 +1,4 @@
-//! A server with one tool and sessions, whose answers a test may change.
+//! A server with one tool and sessions, whose responses a test may change.
 
 use std::collections::HashSet;
 use std::net::SocketAddr;
@@ -14,7 +14,7 @@ use tokio::task::JoinHandle;
 
 use crate::support::{Client, at_url, fake, quick, script, start_one};
 
-/// A server with one tool and sessions, whose answers `quirk` may change.
+/// A server with one tool and sessions, whose responses `quirk` may change.
 pub struct Quirky {
     pub url: String,
     pub sessions: Arc<Mutex<HashSet<String>>>,
@@ -31,8 +31,8 @@ impl Drop for Quirky {
 
 pub type Quirk = fn(&Uri, &Value, &Value) -> Option<Response>;
 
-/// `quirk` gets path, request (null for GET) and its usual response; `lost` answers a request of an unknown
-/// session.
+/// `quirk` gets path, request (null for GET) and its usual response; `lost` responds to a request of an
+/// unknown session.
 pub async fn quirky(quirk: Quirk, lost: (StatusCode, &'static str)) -> Quirky {
     let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
     let url = format!("http://{}/mcp", listener.local_addr().unwrap());
@@ -65,15 +65,15 @@ pub async fn quirky(quirk: Quirk, lost: (StatusCode, &'static str)) -> Quirky {
             return lost.into_response();
         }
         let usual = || ([("content-type", "application/json")], response.to_string()).into_response();
-        let mut answer = quirk(&uri, &request, &response).unwrap_or_else(usual);
-        if is_hello && answer.status().is_success() {
+        let mut reply = quirk(&uri, &request, &response).unwrap_or_else(usual);
+        if is_hello && reply.status().is_success() {
             let key = format!("s{}", known.len());
-            answer.headers_mut().insert("mcp-session-id", key.parse().unwrap());
+            reply.headers_mut().insert("mcp-session-id", key.parse().unwrap());
             let cookie = format!("server={key}; Path=/; HttpOnly");
-            answer.headers_mut().insert("set-cookie", cookie.parse().unwrap());
+            reply.headers_mut().insert("set-cookie", cookie.parse().unwrap());
             known.insert(key);
         }
-        answer
+        reply
     };
     let app = axum::Router::new().fallback(serve).into_make_service_with_connect_info::<SocketAddr>();
     let task = tokio::spawn(async move { axum::serve(listener, app).await.unwrap() });

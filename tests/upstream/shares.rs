@@ -19,7 +19,7 @@ async fn child_of(client: &Client, provider: &Arc<dyn Provider>) -> u64 {
 async fn a_client_with_many_children_loses_its_own_and_no_others() {
     let mut options = fake("up", &["--eras", "legacy"]);
     options.upstream.instances = Instances::Session;
-    options.gateway.children_max = 4;
+    options.gateway.processes_max = 4;
     let (upstreams, provider) = start_one(options);
     let honest = Client::legacy();
     let honest_child = child_of(&honest, &provider).await;
@@ -30,7 +30,7 @@ async fn a_client_with_many_children_loses_its_own_and_no_others() {
     }
     eventually("the child used longest ago is gone", || !is_alive(children[0])).await;
     assert!(is_alive(children[1]) && is_alive(children[2]) && is_alive(honest_child));
-    assert_eq!((upstreams.health()[0].sessions, upstreams.health()[0].counts.displaced), (3, 1));
+    assert_eq!((upstreams.health()[0].sessions, upstreams.health()[0].counts.evicted), (3, 1));
     assert_ne!(child_of(&hostile[0], &provider).await, children[0], "it gets another when it asks again");
     assert_eq!(child_of(&honest, &provider).await, honest_child);
     upstreams.stop().await;
@@ -50,7 +50,7 @@ async fn the_least_recently_used_session_at_a_url_is_ended_for_a_new_one() {
     // One is the node's own.
     eventually("it is ended at the upstream", || server.fake.session_count() == 3).await;
     eventually("so is its stream", || server.fake.get_count() == 3).await;
-    assert_eq!((upstreams.health()[0].sessions, upstreams.health()[0].counts.displaced), (2, 1));
+    assert_eq!((upstreams.health()[0].sessions, upstreams.health()[0].counts.evicted), (2, 1));
     upstreams.stop().await;
 }
 
@@ -58,7 +58,7 @@ async fn the_least_recently_used_session_at_a_url_is_ended_for_a_new_one() {
 async fn a_client_at_its_limit_is_refused_with_the_key_and_others_are_served() {
     let mut options = fake("up", &["--eras", "legacy"]);
     options.upstream.instances = Instances::Session;
-    options.gateway.children_max = 2;
+    options.gateway.processes_max = 2;
     options.gateway.queue_requests_max = 4;
     let (upstreams, provider) = start_one(options);
     let stop = CancellationToken::new();
@@ -67,14 +67,14 @@ async fn a_client_at_its_limit_is_refused_with_the_key_and_others_are_served() {
     let one = busy.send_until(&provider, "tools/call", hang, stop.clone());
     let two = busy.send_until(&provider, "tools/call", hang, stop.clone());
     let others = async {
-        eventually("its call runs", || upstreams.health()[0].running >= 1).await;
+        eventually("its call runs", || upstreams.health()[0].in_flight >= 1).await;
         let refused = Client::from_address(HOSTILE).call(&provider, "echo", "{}").await;
-        let fault = refused.fault();
-        assert!([42_903, 42_904].contains(&fault.code) && fault.status == 429, "{fault:?}");
-        assert!(fault.message.contains("gateway.client_percent_max"), "{fault:?}");
-        eventually("both its calls run", || upstreams.health()[0].running == 2).await;
+        let error = refused.error();
+        assert!([42_903, 42_904].contains(&error.code) && error.status == 429, "{error:?}");
+        assert!(error.message.contains("gateway.client_percent_max"), "{error:?}");
+        eventually("both its calls run", || upstreams.health()[0].in_flight == 2).await;
         let refused = Client::from_address(HOSTILE).call(&provider, "echo", "{}").await;
-        assert_eq!(refused.fault().code, 42_903, "{refused:?}");
+        assert_eq!(refused.error().code, 42_903, "{refused:?}");
         Client::legacy().call(&provider, "echo", "{}").await.result();
         stop.cancel();
     };
@@ -86,14 +86,14 @@ async fn a_client_at_its_limit_is_refused_with_the_key_and_others_are_served() {
 async fn a_refused_subscription_is_not_sent_to_the_next_child() {
     let (upstreams, provider) = start_one(fake("up", &["--eras", "legacy"]));
     let client = Client::legacy();
-    client.send(&provider, "resources/subscribe", r#"{"uri":"fake://refused"}"#).await.fault();
+    client.send(&provider, "resources/subscribe", r#"{"uri":"fake://refused"}"#).await.error();
     client.send(&provider, "resources/subscribe", r#"{"uri":"fake://a"}"#).await.result();
     client.call(&provider, "die", "{}").await;
     eventually("it is started again", || upstreams.health()[0].restarts >= 1).await;
     let mut lines = String::new();
     while !lines.contains("fake://a") {
-        let answer = client.call(&provider, "lines", "{}").await;
-        lines = answer.outcome.map(|result| result.get().to_owned()).unwrap_or_default();
+        let reply = client.call(&provider, "lines", "{}").await;
+        lines = reply.outcome.map(|result| result.get().to_owned()).unwrap_or_default();
     }
     assert!(!lines.contains("fake://refused"), "{lines}");
     upstreams.stop().await;

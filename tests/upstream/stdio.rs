@@ -22,7 +22,7 @@ async fn all_pages_of_a_childs_lists_are_shown_in_both_eras() {
         assert_eq!(names(&catalog)[..3], ["announce", "ask", "ask_page"]);
         assert_eq!((catalog.resources.items.len(), catalog.prompts.items.len()), (1, 1));
         assert!(catalog.tools.items[0].raw.get().contains("123456789012345678901234567890"));
-        assert!(catalog.offers.0.get("experimental").is_some());
+        assert!(catalog.capabilities.0.get("experimental").is_some());
         assert!(catalog.instructions.is_some());
     }
     upstreams.stop().await;
@@ -35,12 +35,12 @@ async fn params_and_results_pass_unchanged_except_id_and_progress_token() {
     let params = "{\"name\":\"echo\",\n \"zz\":123456789012345678901234567890,\
                   \"arguments\":{\"b\":1.50,\n\"a\":[ ]},\
                   \"_meta\":{\"x\":1e2,\"progressToken\":\"t\",\"y\":{}}}";
-    let answer = client.send(&provider, "tools/call", params).await;
-    let raw = answer.outcome.as_ref().unwrap().get();
+    let reply = client.send(&provider, "tools/call", params).await;
+    let raw = reply.outcome.as_ref().unwrap().get();
     assert!(raw.starts_with(
         r#"{"content":[],"big":123456789012345678901234567890,"kept": 1.000, "a":{"z":1,"b":[ ]},"line":"#
     ));
-    let line = answer.result()["line"].as_str().unwrap().to_owned();
+    let line = reply.result()["line"].as_str().unwrap().to_owned();
     let (head, tail) = line.split_once(r#""progressToken":"#).unwrap();
     assert!(head.ends_with(
         r#""zz":123456789012345678901234567890,"arguments":{"b":1.50, "a":[ ]},"_meta":{"x":1e2,"#
@@ -53,10 +53,10 @@ async fn params_and_results_pass_unchanged_except_id_and_progress_token() {
 async fn progress_comes_before_the_result_under_the_clients_own_token() {
     let (upstreams, provider) = start_one(fake("up", &[]));
     for client in [Client::legacy(), Client::modern()] {
-        let answer = client.call_with_token(&provider, "progress", "9007199254740993").await;
-        assert_eq!(answer.text(), "done");
-        assert_eq!(answer.methods(), ["notifications/progress"; 3]);
-        assert!(answer.frames.iter().all(|f| f["params"]["progressToken"] == 9_007_199_254_740_993_u64));
+        let reply = client.call_with_token(&provider, "progress", "9007199254740993").await;
+        assert_eq!(reply.text(), "done");
+        assert_eq!(reply.methods(), ["notifications/progress"; 3]);
+        assert!(reply.frames.iter().all(|f| f["params"]["progressToken"] == 9_007_199_254_740_993_u64));
     }
     upstreams.stop().await;
 }
@@ -66,10 +66,10 @@ async fn two_clients_with_the_same_token_get_their_own_progress() {
     let (upstreams, provider) = start_one(fake("up", &[]));
     let clients = [Client::legacy(), Client::legacy(), Client::legacy()];
     let calls = clients.iter().map(|client| client.call_with_token(&provider, "progress", "1"));
-    for answer in futures_util::future::join_all(calls).await {
-        let steps: Vec<_> = answer.frames.iter().map(|f| f["params"]["progress"].as_u64().unwrap()).collect();
+    for reply in futures_util::future::join_all(calls).await {
+        let steps: Vec<_> = reply.frames.iter().map(|f| f["params"]["progress"].as_u64().unwrap()).collect();
         assert_eq!(steps, [0, 1, 2]);
-        assert!(answer.frames.iter().all(|f| f["params"]["progressToken"] == 1));
+        assert!(reply.frames.iter().all(|f| f["params"]["progressToken"] == 1));
     }
     upstreams.stop().await;
 }
@@ -77,58 +77,56 @@ async fn two_clients_with_the_same_token_get_their_own_progress() {
 #[tokio::test]
 async fn an_error_of_the_upstream_passes_with_code_message_and_data() {
     let (upstreams, provider) = start_one(fake("up", &[]));
-    let answer = Client::legacy().call(&provider, "fail", "{}").await;
-    let fault = answer.fault();
-    assert_eq!((fault.code, &*fault.message), (-32055, "I failed"));
-    assert_eq!(fault.data.as_ref().unwrap().get(), r#"{"why": 123456789012345678901234567890}"#);
+    let reply = Client::legacy().call(&provider, "fail", "{}").await;
+    let error = reply.error();
+    assert_eq!((error.code, &*error.message), (-32055, "I failed"));
+    assert_eq!(error.data.as_ref().unwrap().get(), r#"{"why": 123456789012345678901234567890}"#);
     upstreams.stop().await;
 }
 
 #[tokio::test]
-async fn a_question_during_a_call_is_sent_to_the_client_and_answered() {
+async fn a_server_request_during_a_call_is_sent_to_the_client_and_answered() {
     let (upstreams, provider) = start_one(fake("up", &[]));
-    let client = Client::legacy().answering(|question| {
-        assert_eq!(question["method"], "elicitation/create");
+    let client = Client::legacy().responding(|server_request| {
+        assert_eq!(server_request["method"], "elicitation/create");
         Some(json!({"result": {"action": "accept", "content": {"name": "Ada"}}}))
     });
-    let answer = client.call(&provider, "ask", "{}").await;
-    assert_eq!(answer.result()["answered"]["content"]["name"], "Ada");
+    let reply = client.call(&provider, "ask", "{}").await;
+    assert_eq!(reply.result()["answered"]["content"]["name"], "Ada");
     let told = client.call(&provider, "hello", "{}").await.result()["hello"]["capabilities"].clone();
     assert_eq!(told.get("roots"), None, "a shared child is not told of them: {told}");
     let refusing =
-        Client::legacy().answering(|_| Some(json!({"error": {"code": -1, "message": "no", "data": 7}})));
-    let answer = refusing.call(&provider, "ask", "{}").await;
-    assert_eq!(answer.result()["refused"], json!({"code": -1, "message": "no", "data": 7}));
+        Client::legacy().responding(|_| Some(json!({"error": {"code": -1, "message": "no", "data": 7}})));
+    let reply = refusing.call(&provider, "ask", "{}").await;
+    assert_eq!(reply.result()["refused"], json!({"code": -1, "message": "no", "data": 7}));
     upstreams.stop().await;
 }
 
 #[tokio::test]
 async fn a_client_that_has_not_declared_it_is_never_asked() {
     let (upstreams, provider) = start_one(fake("up", &[]));
-    let answer = Client::legacy_with("{}").call(&provider, "ask", "{}").await;
-    assert_eq!(answer.result()["refused"]["code"], -32601);
-    let answer = Client::legacy_with(r#"{"elicitation":{"form":{}}}"#).call(&provider, "ask_url", "{}").await;
-    assert!(
-        answer.result()["refused"]["message"].as_str().unwrap().contains(r#"{"elicitation":{"url":{}}}"#)
-    );
-    assert!(answer.frames.is_empty());
+    let reply = Client::legacy_with("{}").call(&provider, "ask", "{}").await;
+    assert_eq!(reply.result()["refused"]["code"], -32601);
+    let reply = Client::legacy_with(r#"{"elicitation":{"form":{}}}"#).call(&provider, "ask_url", "{}").await;
+    assert!(reply.result()["refused"]["message"].as_str().unwrap().contains(r#"{"elicitation":{"url":{}}}"#));
+    assert!(reply.frames.is_empty());
     upstreams.stop().await;
 }
 
 #[tokio::test]
-async fn with_two_calls_running_a_shared_child_gets_an_error_for_its_question() {
+async fn with_two_calls_in_flight_a_shared_child_gets_an_error_for_its_server_request() {
     let (upstreams, provider) = start_one(fake("up", &[]));
     let (one, two) = (Client::legacy(), Client::legacy());
     let stop = CancellationToken::new();
     let hanging = one.send_until(&provider, "tools/call", r#"{"name":"hang"}"#, stop.clone());
     let asking = async {
-        eventually("the first call runs", || upstreams.health()[0].running == 1).await;
-        let answer = two.call(&provider, "ask", "{}").await;
+        eventually("the first call runs", || upstreams.health()[0].in_flight == 1).await;
+        let reply = two.call(&provider, "ask", "{}").await;
         stop.cancel();
-        answer
+        reply
     };
-    let (_, answer) = tokio::join!(hanging, asking);
-    let message = answer.result()["refused"]["message"].to_string();
+    let (_, reply) = tokio::join!(hanging, asking);
+    let message = reply.result()["refused"]["message"].to_string();
     assert!(
         message.contains("2 requests or tasks are running") && message.contains("instances"),
         "{message}"
@@ -141,11 +139,11 @@ async fn with_its_own_child_a_session_can_be_asked_during_two_calls() {
     let mut options = fake("up", &["--eras", "legacy"]);
     options.upstream.instances = Instances::Session;
     let (upstreams, provider) = start_one(options);
-    let answering = |name: &'static str| {
+    let responding = |name: &'static str| {
         Client::legacy_with(r#"{"elicitation":{"form":{}}}"#)
-            .answering(move |_| Some(json!({"result": {"action": "accept", "content": {"name": name}}})))
+            .responding(move |_| Some(json!({"result": {"action": "accept", "content": {"name": name}}})))
     };
-    let (one, two) = (answering("one"), answering("two"));
+    let (one, two) = (responding("one"), responding("two"));
     let (first, second) = tokio::join!(one.call(&provider, "ask", "{}"), two.call(&provider, "ask", "{}"));
     assert_eq!(first.result()["answered"]["content"]["name"], "one");
     assert_eq!(second.result()["answered"]["content"]["name"], "two");
@@ -189,13 +187,13 @@ async fn a_child_of_one_session_has_the_roots_of_its_client_before_the_first_cal
     clock::steady();
     let (upstreams, provider) = start_one(own_child_that_asks_for_roots());
     for client in [Client::legacy(), Client::modern()] {
-        let client = client.answering(|question| {
-            assert_eq!(question["method"], "roots/list");
+        let client = client.responding(|server_request| {
+            assert_eq!(server_request["method"], "roots/list");
             Some(json!({"result": {"roots": [{"uri": "file:///here"}]}}))
         });
         let calls = [client.call(&provider, "roots", "{}"), client.call(&provider, "roots", "{}")];
-        for answer in futures_util::future::join_all(calls).await {
-            assert!(answer.text().contains("file:///here"), "{}", answer.text());
+        for reply in futures_util::future::join_all(calls).await {
+            assert!(reply.text().contains("file:///here"), "{}", reply.text());
         }
     }
     upstreams.stop().await;
@@ -204,8 +202,8 @@ async fn a_child_of_one_session_has_the_roots_of_its_client_before_the_first_cal
 #[tokio::test]
 async fn a_client_that_does_not_tell_its_roots_is_served_without_them() {
     let (upstreams, provider) = start_one(own_child_that_asks_for_roots());
-    let answer = Client::legacy().call(&provider, "roots", "{}").await;
-    assert_eq!(answer.text(), "not asked");
+    let reply = Client::legacy().call(&provider, "roots", "{}").await;
+    assert_eq!(reply.text(), "not asked");
     upstreams.stop().await;
 }
 
@@ -216,26 +214,26 @@ async fn a_cancelled_call_is_cancelled_at_the_child() {
     let stop = CancellationToken::new();
     let hanging = client.send_until(&provider, "tools/call", r#"{"name":"hang"}"#, stop.clone());
     let cancelling = async {
-        eventually("the call runs", || upstreams.health()[0].running == 1).await;
-        // An answered call shows that the child has read what was sent before.
+        eventually("the call runs", || upstreams.health()[0].in_flight == 1).await;
+        // A completed call shows that the child has read what was sent before.
         client.call(&provider, "echo", "{}").await.result();
         stop.cancel();
     };
-    let (answer, ()) = tokio::join!(hanging, cancelling);
-    assert!(answer.outcome.is_err());
+    let (reply, ()) = tokio::join!(hanging, cancelling);
+    assert!(reply.outcome.is_err());
     let lines = client.call(&provider, "lines", "{}").await.result()["lines"].to_string();
     assert!(lines.contains("notifications/cancelled"), "{lines}");
     upstreams.stop().await;
 }
 
 #[tokio::test]
-async fn a_call_without_answer_ends_with_one_error_in_time() {
+async fn a_call_without_response_ends_with_one_error_in_time() {
     let mut options = fake("slow", &[]);
     options.upstream.timeout_ms = 300;
     let (upstreams, provider) = start_one(options);
-    let answer = Client::legacy().call(&provider, "hang", "{}").await;
-    assert_eq!(answer.fault().code, -32603);
-    let message = &answer.fault().message;
+    let reply = Client::legacy().call(&provider, "hang", "{}").await;
+    assert_eq!(reply.error().code, -32603);
+    let message = &reply.error().message;
     assert!(
         message.contains("\"slow\"") && message.contains("tools/call") && message.contains("300 ms"),
         "{message}"
@@ -249,11 +247,11 @@ async fn a_killed_child_costs_one_error_for_each_running_call_and_is_restarted()
     let client = Client::legacy();
     let pid = client.call(&providers[0], "pids", "{}").await.result()["pid"].as_u64().unwrap();
     let other = client.call(&providers[1], "pids", "{}").await.result()["pid"].as_u64().unwrap();
-    let (answer, ()) = tokio::join!(client.call(&providers[0], "hang", "{}"), async {
-        eventually("the call runs", || upstreams.health()[0].running == 1).await;
+    let (reply, ()) = tokio::join!(client.call(&providers[0], "hang", "{}"), async {
+        eventually("the call runs", || upstreams.health()[0].in_flight == 1).await;
         kill_9(pid);
     });
-    assert_eq!(answer.fault().code, -32603, "{answer:?}");
+    assert_eq!(reply.error().code, -32603, "{reply:?}");
     eventually("the child is started again", || upstreams.health()[0].restarts >= 1).await;
     eventually("the upstream is ready", || upstreams.health()[0].state == HealthState::Ready).await;
     let again = client.call(&providers[0], "pids", "{}").await.result()["pid"].as_u64().unwrap();
@@ -270,8 +268,8 @@ async fn a_child_that_does_not_start_is_tried_again_and_calls_fail_without_waiti
     let (upstreams, provider) = start_one(options);
     eventually("three starts failed", || upstreams.health()[0].restarts >= 3).await;
     eventually("it is down", || upstreams.health()[0].state == HealthState::Down).await;
-    let answer = clock::stopped(Client::legacy().call(&provider, "echo", "{}")).await;
-    let message = &answer.fault().message;
+    let reply = clock::stopped(Client::legacy().call(&provider, "echo", "{}")).await;
+    let message = &reply.error().message;
     assert!(message.contains("\"bad\"") && !message.contains("I will not"), "{message}");
     let last_error = upstreams.health()[0].last_error.clone().unwrap();
     assert!(last_error.contains("exit status: 3") && !last_error.contains("I will not"), "{last_error}");
@@ -286,8 +284,8 @@ async fn a_program_that_is_not_there_is_named_but_its_arguments_and_environment_
     options.upstream.args = vec!["--key=hunter2".into()];
     options.upstream.env.insert("KEY".into(), "hunter2".into());
     let (upstreams, provider) = start_one(options);
-    let answer = Client::legacy().call(&provider, "echo", "{}").await;
-    let message = &answer.fault().message;
+    let reply = Client::legacy().call(&provider, "echo", "{}").await;
+    let message = &reply.error().message;
     assert!(message.contains("/nonexistent/server") && !message.contains("hunter2"), "{message}");
     assert!(!serde_json::to_string(&upstreams.health()).unwrap().contains("hunter2"));
     upstreams.stop().await;
@@ -298,8 +296,8 @@ async fn a_missing_working_directory_is_named_instead_of_the_program() {
     let mut options = fake("lost", &[]);
     options.upstream.cwd = Some("/nonexistent/folder".into());
     let (upstreams, provider) = start_one(options);
-    let answer = Client::legacy().call(&provider, "echo", "{}").await;
-    let message = &answer.fault().message;
+    let reply = Client::legacy().call(&provider, "echo", "{}").await;
+    let message = &reply.error().message;
     assert!(message.contains("working directory not found: /nonexistent/folder"), "{message}");
     upstreams.stop().await;
 }
@@ -408,7 +406,7 @@ async fn a_denied_tool_is_neither_listed_nor_called() {
     let (upstreams, provider) = start_one(options);
     let catalog = catalog_where(&provider, Era::Legacy, |catalog| !catalog.tools.items.is_empty()).await;
     assert!(!names(&catalog).iter().any(|name| name.starts_with('d')));
-    assert_eq!(Client::legacy().call(&provider, "die", "{}").await.fault().code, -32602);
+    assert_eq!(Client::legacy().call(&provider, "die", "{}").await.error().code, -32602);
     upstreams.stop().await;
 }
 
@@ -420,13 +418,13 @@ async fn requests_above_the_limit_are_refused_at_once() {
     let client = Client::legacy();
     let stop = CancellationToken::new();
     let hanging = client.send_until(&provider, "tools/call", r#"{"name":"hang"}"#, stop.clone());
-    let (_, answer) = tokio::join!(hanging, async {
-        eventually("the call runs", || upstreams.health()[0].running == 1).await;
-        let answer = client.call(&provider, "echo", "{}").await;
+    let (_, reply) = tokio::join!(hanging, async {
+        eventually("the call runs", || upstreams.health()[0].in_flight == 1).await;
+        let reply = client.call(&provider, "echo", "{}").await;
         stop.cancel();
-        answer
+        reply
     });
-    assert!(answer.fault().message.contains("1 requests are already running"), "{answer:?}");
+    assert!(reply.error().message.contains("1 requests are already in flight"), "{reply:?}");
     client.call(&provider, "echo", "{}").await.result();
     upstreams.stop().await;
 }

@@ -1,4 +1,4 @@
-//! A client as the node's edge would be one: requests in, frames out, answers to questions.
+//! A client as the node's edge would be one: requests in, frames out, responses to server requests.
 
 use std::collections::HashMap;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -147,7 +147,7 @@ pub struct Client {
     pub caller: Caller,
     pub session: Option<Arc<Session>>,
     asks: Option<Arc<ServerRequests>>,
-    answerer: Arc<Answerer>,
+    responder: Arc<Answerer>,
     /// Its subscriptions, by URI.
     held: Arc<Mutex<HashMap<Option<String>, Held>>>,
 }
@@ -178,7 +178,7 @@ impl Client {
             session: Some(session.clone()),
         };
         let asks = Some(Arc::new(ServerRequests::new("q")));
-        Client { caller, session: Some(session), asks, answerer: Arc::new(|_| None), held: Arc::default() }
+        Client { caller, session: Some(session), asks, responder: Arc::new(|_| None), held: Arc::default() }
     }
 
     /// A legacy client at `address`.
@@ -197,9 +197,13 @@ impl Client {
         client
     }
 
-    /// Answers questions with what `answerer` returns: a response without its id; `None`: not at all.
-    pub fn answering(mut self, answerer: impl Fn(&Value) -> Option<Value> + Send + Sync + 'static) -> Client {
-        self.answerer = Arc::new(answerer);
+    /// Responds to server requests with what `responder` returns: a response without its id; `None`: not at
+    /// all.
+    pub fn responding(
+        mut self,
+        responder: impl Fn(&Value) -> Option<Value> + Send + Sync + 'static,
+    ) -> Client {
+        self.responder = Arc::new(responder);
         self
     }
 
@@ -235,21 +239,23 @@ impl Client {
         }
     }
 
-    /// Serves one request to its end. A modern client that answers questions sends it again with the answers.
-    pub async fn send(&self, provider: &Arc<dyn Provider>, method: &str, params: &str) -> Answer {
+    /// Serves one request to its end. A modern client that responds to server requests sends it again with
+    /// the responses.
+    pub async fn send(&self, provider: &Arc<dyn Provider>, method: &str, params: &str) -> Reply {
         let mut params = RawObject::parse(params).unwrap();
         loop {
-            let answer =
+            let reply =
                 self.send_until(provider, method, params.to_raw().get(), CancellationToken::new()).await;
-            let asked = answer.outcome.as_ref().ok().and_then(input_required);
-            let Some(asked) = asked else { return answer };
-            let questions: serde_json::Map<String, Value> = asked.read("inputRequests").unwrap().unwrap();
-            let mut answers = RawObject::new();
-            for (key, question) in &questions {
-                let Some(response) = (self.answerer)(question) else { return answer };
-                answers.set(key, raw(&response["result"]));
+            let asked = reply.outcome.as_ref().ok().and_then(input_required);
+            let Some(asked) = asked else { return reply };
+            let server_requests: serde_json::Map<String, Value> =
+                asked.read("inputRequests").unwrap().unwrap();
+            let mut replies = RawObject::new();
+            for (key, server_request) in &server_requests {
+                let Some(response) = (self.responder)(server_request) else { return reply };
+                replies.set(key, raw(&response["result"]));
             }
-            params.set("inputResponses", answers.to_raw());
+            params.set("inputResponses", replies.to_raw());
             match asked.get("requestState") {
                 Some(state) => params.set("requestState", state.to_owned()),
                 None => drop(params.remove("requestState")),
@@ -263,7 +269,7 @@ impl Client {
         method: &str,
         params: &str,
         cancelled: CancellationToken,
-    ) -> Answer {
+    ) -> Reply {
         self.send_request(provider, self.request(method, params), cancelled).await
     }
 
@@ -272,7 +278,7 @@ impl Client {
         provider: &Arc<dyn Provider>,
         request: Request,
         cancelled: CancellationToken,
-    ) -> Answer {
+    ) -> Reply {
         let (responder, mut out) = Responder::new(self.asks.clone(), cancelled);
         let mut frames = Vec::new();
         let serving = async {
@@ -288,7 +294,7 @@ impl Client {
                 match frame {
                     Outbound::Message(bytes) => {
                         let value: Value = serde_json::from_slice(&bytes).unwrap();
-                        self.maybe_answer(&value);
+                        self.maybe_response(&value);
                         frames.push(value);
                     }
                     Outbound::CloseStream { retry_ms } => {
@@ -298,25 +304,25 @@ impl Client {
             }
         };
         let both = async { tokio::join!(serving, reading).0 };
-        let outcome = tokio::time::timeout(SOON, both).await.expect("no answer in time");
-        Answer { outcome, frames }
+        let outcome = tokio::time::timeout(SOON, both).await.expect("no response in time");
+        Reply { outcome, frames }
     }
 
-    fn maybe_answer(&self, question: &Value) {
-        let Some(id) = question.get("id") else { return };
-        let Some(mut response) = (self.answerer)(question) else { return };
+    fn maybe_response(&self, server_request: &Value) {
+        let Some(id) = server_request.get("id") else { return };
+        let Some(mut response) = (self.responder)(server_request) else { return };
         response["jsonrpc"] = "2.0".into();
         response["id"] = id.clone();
         let Ok(Message::Response(response)) = parse(response.to_string()) else { panic!("{response}") };
-        assert!(self.asks.as_ref().unwrap().answer(response));
+        assert!(self.asks.as_ref().unwrap().deliver(response));
     }
 
-    pub async fn call(&self, provider: &Arc<dyn Provider>, tool: &str, arguments: &str) -> Answer {
+    pub async fn call(&self, provider: &Arc<dyn Provider>, tool: &str, arguments: &str) -> Reply {
         let params = format!(r#"{{"name":"{tool}","arguments":{arguments}}}"#);
         self.send(provider, "tools/call", &params).await
     }
 
-    pub async fn call_with_token(&self, provider: &Arc<dyn Provider>, tool: &str, token: &str) -> Answer {
+    pub async fn call_with_token(&self, provider: &Arc<dyn Provider>, tool: &str, token: &str) -> Reply {
         let params = format!(r#"{{"name":"{tool}","arguments":{{}},"_meta":{{"progressToken":{token}}}}}"#);
         self.send(provider, "tools/call", &params).await
     }
@@ -334,16 +340,16 @@ impl Client {
 
 /// Messages that a client got.
 #[derive(Debug)]
-pub struct Answer {
+pub struct Reply {
     pub outcome: Result<RawJson, RpcError>,
     pub frames: Vec<Value>,
 }
 
-impl Answer {
+impl Reply {
     pub fn result(&self) -> Value {
         match &self.outcome {
             Ok(result) => serde_json::from_str(result.get()).unwrap(),
-            Err(fault) => panic!("a fault: {fault}"),
+            Err(error) => panic!("an error: {error}"),
         }
     }
 
@@ -351,10 +357,10 @@ impl Answer {
         self.result()["content"][0]["text"].as_str().unwrap().to_owned()
     }
 
-    pub fn fault(&self) -> &RpcError {
+    pub fn error(&self) -> &RpcError {
         match &self.outcome {
             Ok(result) => panic!("a result: {result}"),
-            Err(fault) => fault,
+            Err(error) => error,
         }
     }
 

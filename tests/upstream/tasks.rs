@@ -61,7 +61,7 @@ impl Node {
         Node { address, upstreams, _stop: stop.drop_guard() }
     }
 
-    /// One POST on a connection of its own: the session id of the answer's head, and its body.
+    /// One POST on a connection of its own: the session id of the response's head, and its body.
     async fn post(&self, headers: &[(&str, &str)], message: &Value) -> (Option<String>, Value) {
         let (body, address) = (message.to_string(), self.address);
         let mut head = format!(
@@ -75,12 +75,12 @@ impl Node {
         let exchange = async {
             let mut socket = tokio::net::TcpStream::connect(address).await.unwrap();
             socket.write_all(format!("{head}\r\n{body}").as_bytes()).await.unwrap();
-            let mut answer = String::new();
-            socket.read_to_string(&mut answer).await.unwrap();
-            answer
+            let mut reply = String::new();
+            socket.read_to_string(&mut reply).await.unwrap();
+            reply
         };
-        let answer = tokio::time::timeout(SOON, exchange).await.expect("no answer in time");
-        let (head, body) = answer.split_once("\r\n\r\n").unwrap();
+        let reply = tokio::time::timeout(SOON, exchange).await.expect("no response in time");
+        let (head, body) = reply.split_once("\r\n\r\n").unwrap();
         let session = head.lines().find_map(|line| line.strip_prefix("mcp-session-id: "));
         (session.map(ToOwned::to_owned), serde_json::from_str(body).unwrap_or_default())
     }
@@ -117,16 +117,16 @@ impl Client<'_> {
 
     /// Calls the tool that makes a task, and returns the id by which this client knows it.
     async fn work(&self, id: &str) -> String {
-        let answer =
+        let reply =
             self.ask("tools/call", json!({"name": "work", "arguments": {"id": id}, "task": {}})).await;
-        let result = &answer["result"];
+        let result = &reply["result"];
         let shown = result["task"]["taskId"].as_str().or(result["taskId"].as_str());
-        shown.unwrap_or_else(|| panic!("no task: {answer}")).to_owned()
+        shown.unwrap_or_else(|| panic!("no task: {reply}")).to_owned()
     }
 
     async fn listed(&self) -> Vec<Value> {
-        let answer = self.ask("tasks/list", json!({})).await;
-        let tasks = answer["result"]["tasks"].as_array().unwrap_or_else(|| panic!("{answer}"));
+        let reply = self.ask("tasks/list", json!({})).await;
+        let tasks = reply["result"]["tasks"].as_array().unwrap_or_else(|| panic!("{reply}"));
         tasks.iter().map(|task| task["taskId"].clone()).collect()
     }
 }
@@ -138,15 +138,15 @@ async fn each_has_its_own_tasks(node: Node) {
     assert_eq!(bob.listed().await, Vec::<Value>::new());
     for id in ["task-of-ALICE", &known] {
         for method in ["tasks/get", "tasks/result", "tasks/cancel"] {
-            let answer = bob.ask(method, json!({"taskId": id})).await;
-            assert_eq!(answer["error"]["code"], -32602, "{method} {id}: {answer}");
+            let reply = bob.ask(method, json!({"taskId": id})).await;
+            assert_eq!(reply["error"]["code"], -32602, "{method} {id}: {reply}");
         }
     }
     let anyone = Client { node: &node, session: None };
     let own = anyone.work("task-of-NOBODY").await;
     for id in ["task-of-ALICE", "task-of-NOBODY", &known] {
-        let answer = anyone.ask("tasks/cancel", json!({"taskId": id})).await;
-        assert_eq!(answer["error"]["code"], -32602, "{id}: {answer}");
+        let reply = anyone.ask("tasks/cancel", json!({"taskId": id})).await;
+        assert_eq!(reply["error"]["code"], -32602, "{id}: {reply}");
     }
     for (client, id) in [(&alice, known), (&anyone, own)] {
         let task = client.ask("tasks/get", json!({"taskId": id})).await;

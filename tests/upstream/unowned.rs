@@ -12,25 +12,25 @@ use crate::fake_http::serve;
 use crate::support::{Client, HOUR_MS, SOON, at_url, eventually, fake, lines_with, quick, signal, start_one};
 
 /// A client that says `name` to whatever it is asked.
-fn answering(name: &'static str) -> Client {
+fn responding(name: &'static str) -> Client {
     Client::legacy()
-        .answering(move |_| Some(json!({"result": {"action": "accept", "content": {"who": name}}})))
+        .responding(move |_| Some(json!({"result": {"action": "accept", "content": {"who": name}}})))
 }
 
 async fn runs(upstreams: &Upstreams, calls: usize) {
-    eventually(&format!("{calls} calls run"), || upstreams.health()[0].running == calls).await;
+    eventually(&format!("{calls} calls run"), || upstreams.health()[0].in_flight == calls).await;
 }
 
 #[tokio::test]
-async fn a_question_of_a_cancelled_call_is_not_sent_to_the_only_other_client() {
+async fn a_server_request_of_a_cancelled_call_is_not_sent_to_the_only_other_client() {
     let (upstreams, provider) = start_one(fake("up", &[]));
-    let (alice, bob) = (answering("alice"), answering("bob"));
+    let (alice, bob) = (responding("alice"), responding("bob"));
     let (alices, bobs) = (CancellationToken::new(), CancellationToken::new());
     let params = r#"{"name":"ask_late","arguments":{"key":"alice"}}"#;
     let asking = alice.send_until(&provider, "tools/call", params, alices.clone());
     let cancelling = async {
         runs(&upstreams, 1).await;
-        // An answered call shows that the child has read what was sent before.
+        // A completed call shows that the child has read what was sent before.
         bob.call(&provider, "echo", "{}").await.result();
         alices.cancel();
     };
@@ -39,15 +39,15 @@ async fn a_question_of_a_cancelled_call_is_not_sent_to_the_only_other_client() {
     let hanging = bob.send_until(&provider, "tools/call", r#"{"name":"hang"}"#, bobs.clone());
     let releasing = async {
         runs(&upstreams, 2).await;
-        let answer = bob.call(&provider, "release", r#"{"key":"alice"}"#).await;
+        let reply = bob.call(&provider, "release", r#"{"key":"alice"}"#).await;
         bobs.cancel();
-        answer
+        reply
     };
     let (hung, released) = tokio::join!(hanging, releasing);
     assert!(hung.frames.is_empty() && released.frames.is_empty(), "{hung:?} {released:?}");
-    let answer = bob.call(&provider, "asked", r#"{"key":"alice"}"#).await.result();
-    let why = answer["refused"]["message"].to_string();
-    assert!(why.contains("1 of them cancelled"), "{answer}");
+    let reply = bob.call(&provider, "asked", r#"{"key":"alice"}"#).await.result();
+    let reason = reply["refused"]["message"].to_string();
+    assert!(reason.contains("1 of them cancelled"), "{reply}");
     assert!(upstreams.health()[0].counts.unowned >= 1);
     upstreams.stop().await;
 }
@@ -61,9 +61,9 @@ async fn a_log_line_of_one_client_reaches_no_other() {
     let hanging = bob.send_until(&provider, "tools/call", r#"{"name":"hang"}"#, stop.clone());
     let logging = async {
         runs(&upstreams, 1).await;
-        let answer = alice.call(&provider, "log", "{}").await;
+        let reply = alice.call(&provider, "log", "{}").await;
         stop.cancel();
-        answer
+        reply
     };
     let (hung, logged) = tokio::join!(hanging, logging);
     assert!(hung.frames.is_empty() && logged.frames.is_empty(), "{hung:?} {logged:?}");
@@ -86,11 +86,11 @@ async fn a_log_line_of_a_task_does_not_reach_the_only_waiting_client() {
 }
 
 #[tokio::test]
-async fn a_question_of_a_task_over_http_is_not_sent_to_the_only_waiting_client() {
+async fn a_server_request_of_a_task_over_http_is_not_sent_to_the_only_waiting_client() {
     let server = serve("legacy anonymous tasks").await;
     let web = at_url("web", &server.url);
     let (upstreams, provider) = start_one(quick(web));
-    let (alice, bob) = (answering("alice"), answering("bob"));
+    let (alice, bob) = (responding("alice"), responding("bob"));
     eventually("one stream is open for all", || server.fake.get_count() == 1).await;
     alice.call(&provider, "work", r#"{"id":"t"}"#).await.result();
     let asked = bob.call(&provider, "ask_on_get", "{}").await;
@@ -117,16 +117,16 @@ async fn a_log_line_without_a_running_request_is_dropped() {
 #[tokio::test]
 async fn a_client_that_runs_two_calls_is_asked_on_the_newest_ones_stream() {
     let (upstreams, provider) = start_one(fake("up", &[]));
-    let alice = answering("alice");
+    let alice = responding("alice");
     // What comes while the child starts has no order.
     alice.call(&provider, "echo", "{}").await.result();
     let stop = CancellationToken::new();
     let hanging = alice.send_until(&provider, "tools/call", r#"{"name":"hang"}"#, stop.clone());
     let asking = async {
         runs(&upstreams, 1).await;
-        let answer = alice.call(&provider, "ask", "{}").await;
+        let reply = alice.call(&provider, "ask", "{}").await;
         stop.cancel();
-        answer
+        reply
     };
     let (hung, asked) = tokio::join!(hanging, asking);
     assert_eq!(asked.result()["answered"]["content"]["who"], "alice");
@@ -138,7 +138,7 @@ async fn a_client_that_runs_two_calls_is_asked_on_the_newest_ones_stream() {
 async fn the_completion_of_a_page_is_sent_to_the_session_that_opened_it() {
     let (upstreams, provider) = start_one(fake("up", &[]));
     let with_pages = || Client::legacy_with(r#"{"elicitation":{"url":{}}}"#);
-    let alice = with_pages().answering(|_| Some(json!({"result": {"action": "accept"}})));
+    let alice = with_pages().responding(|_| Some(json!({"result": {"action": "accept"}})));
     let bob = with_pages();
     alice.call(&provider, "ask_url", "{}").await.result();
     bob.call(&provider, "page_done", r#"{"id":"e"}"#).await.result();
@@ -150,7 +150,7 @@ async fn the_completion_of_a_page_is_sent_to_the_session_that_opened_it() {
 }
 
 #[tokio::test]
-async fn cancelled_calls_keep_their_permits_until_the_child_answers_or_for_a_while() {
+async fn cancelled_calls_keep_their_permits_until_the_child_responds_or_for_a_while() {
     let mut options = fake("up", &[]);
     options.gateway.queue_requests_max = 2;
     options.gateway.client_percent_max = 100;
@@ -166,7 +166,7 @@ async fn cancelled_calls_keep_their_permits_until_the_child_answers_or_for_a_whi
         stop.cancel();
     };
     tokio::join!(hanging, cancelling);
-    assert_eq!(upstreams.health()[0].running, 1, "the child may still be at it");
+    assert_eq!(upstreams.health()[0].in_flight, 1, "the child may still be at it");
     client.call(&provider, "finish", r#"{"key":"x"}"#).await.result();
     runs(&upstreams, 0).await;
     upstreams.stop().await;
@@ -194,7 +194,7 @@ async fn the_permit_of_an_unanswered_call_is_freed_after_a_while() {
         };
         tokio::join!(hanging, cancelling);
         let refused = client.call(&provider, "echo", "{}").await;
-        assert!(refused.fault().message.contains("1 requests are already running"), "{refused:?}");
+        assert!(refused.error().message.contains("1 requests are already in flight"), "{refused:?}");
         runs(&upstreams, 0).await;
         client.call(&provider, "echo", "{}").await.result();
         upstreams.stop().await;
@@ -230,7 +230,7 @@ async fn cancelled_calls_that_are_never_answered_cost_other_clients_nothing() {
     for (mut options, ask) in [(fake("up", &[]), "ask"), (quick(at_url("web", &server.url)), "ask_on_get")] {
         options.abandoned_permit_ms = 50;
         let (upstreams, provider) = start_one(options);
-        let (alice, bob, carol) = (Client::legacy(), answering("bob"), Client::legacy());
+        let (alice, bob, carol) = (Client::legacy(), responding("bob"), Client::legacy());
         bob.call(&provider, "echo", "{}").await.result();
         let pids = upstreams.health()[0].pids.clone();
         let stop = CancellationToken::new();
@@ -247,7 +247,7 @@ async fn cancelled_calls_that_are_never_answered_cost_other_clients_nothing() {
         let is_asked = async { while bob.call(&provider, ask, "{}").await.frames.is_empty() {} };
         tokio::time::timeout(SOON, is_asked).await.expect("bob is never asked again");
         let health = upstreams.health().remove(0);
-        assert_eq!((health.pids, health.running), (pids, 0));
+        assert_eq!((health.pids, health.in_flight), (pids, 0));
         upstreams.stop().await;
     }
 }
@@ -257,10 +257,10 @@ async fn an_http_upstream_without_session_ids_can_ask_only_an_unambiguous_client
     let server = serve("legacy anonymous").await;
     let web = at_url("web", &server.url);
     let (upstreams, provider) = start_one(quick(web));
-    let (alice, bob) = (answering("alice"), answering("bob"));
+    let (alice, bob) = (responding("alice"), responding("bob"));
     eventually("one stream is open for all", || server.fake.get_count() == 1).await;
-    let answer = alice.call(&provider, "ask_on_get", "{}").await;
-    assert_eq!(answer.result()["answered"]["result"]["content"]["who"], "alice");
+    let reply = alice.call(&provider, "ask_on_get", "{}").await;
+    assert_eq!(reply.result()["answered"]["result"]["content"]["who"], "alice");
     let stop = CancellationToken::new();
     let hanging = bob.send_until(&provider, "tools/call", r#"{"name":"hang"}"#, stop.clone());
     let asking = async {

@@ -9,10 +9,10 @@ use std::fmt;
 
 use serde::{Deserialize, Serialize};
 
-use crate::id::{Incarnation, NodeId, Tenant};
+use crate::id::{BudgetName, Incarnation, NodeId};
 use crate::limits::{Budget, Limits, is_whole};
 use crate::members::MemberClaim;
-use crate::share::{Opening, Renewal, SessionId};
+use crate::share::{LeaseId, Opening, Renewal};
 use crate::wire::LedgerError;
 
 /// A change put to the ledger.
@@ -65,10 +65,11 @@ pub enum Command {
         /// The flag.
         draining: bool,
     },
-    /// Sets the cluster's slots, or a tenant's; a tenant's `None` takes its own limit away.
+    /// Sets the cluster's slots, or a named budget's; a named budget's `None` takes its own limit away.
     SetLimit {
-        /// Tenant to which the limit applies; `None` is the cluster.
-        tenant: Option<Tenant>,
+        /// Name to which the limit applies; `None` is the cluster.
+        #[serde(rename = "tenant")]
+        budget_name: Option<BudgetName>,
         /// Slots.
         connections: Option<u32>,
     },
@@ -81,19 +82,20 @@ pub enum Command {
         /// Extra wait before expiry, in milliseconds.
         margin_ms: u32,
     },
-    /// Sets the part of its even share that a node keeps without contact to the cluster.
+    /// Sets the percentage of its even share that a node keeps without contact to the cluster.
     SetGuaranteed {
         /// Percent, at most [`crate::GUARANTEED_PERCENT_MAX`].
         percent: u32,
     },
-    /// Sets the cluster's rate, or a tenant's; a tenant's `None` takes its own budget away.
+    /// Sets the cluster's rate, or a named budget's; a named budget's `None` takes its own budget away.
     SetBudget {
-        /// Tenant to which the budget applies; `None` is the cluster.
-        tenant: Option<Tenant>,
+        /// Name to which the budget applies; `None` is the cluster.
+        #[serde(rename = "tenant")]
+        budget_name: Option<BudgetName>,
         /// Rate and burst.
         budget: Option<Budget>,
     },
-    /// Opens a session of a node's share. It grants nothing; the first renewal does.
+    /// Opens a lease for a node's share. It grants nothing; the first renewal does.
     Open(Opening),
     /// Renews shares, at most [`crate::RENEWALS_MAX`] of them.
     Renew {
@@ -104,8 +106,9 @@ pub enum Command {
     Expire {
         /// The node.
         node: NodeId,
-        /// Its session.
-        session: SessionId,
+        /// Its lease.
+        #[serde(rename = "session")]
+        lease_id: LeaseId,
         /// Log index of the last renewal. A renewal that was committed meanwhile wins.
         renewed_at: u64,
     },
@@ -143,7 +146,7 @@ impl Command {
     }
 
     /// Whether the command sets a value that stays the same when it is set again, so that an attempt without
-    /// an answer may be repeated.
+    /// a response may be repeated.
     #[must_use]
     pub const fn is_idempotent(&self) -> bool {
         matches!(
@@ -161,7 +164,7 @@ impl Command {
     #[must_use]
     pub fn version(&self) -> u32 {
         match self {
-            Self::SetGuaranteed { .. } | Self::Open(Opening { kept: Some(_), .. }) => 3,
+            Self::SetGuaranteed { .. } | Self::Open(Opening { guaranteed: Some(_), .. }) => 3,
             // Older members could not keep to it.
             Self::SetBudget { budget: Some(budget), .. } if budget.is_limited() => 3,
             Self::Found { limits, .. } if !is_whole(&limits.guaranteed_percent) => 3,

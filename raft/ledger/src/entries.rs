@@ -5,7 +5,7 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use crate::id::Tenant;
+use crate::id::BudgetName;
 use crate::ledger::{Cluster, Ledger};
 use crate::members;
 use crate::share;
@@ -15,8 +15,8 @@ const CLUSTER: &str = "cluster";
 pub(crate) const LIMITS: &str = "limits";
 pub(crate) const BUDGET: &str = "budget";
 const MEMBER: &str = "member/";
-pub(crate) const TENANT_LIMIT: &str = "tenant_limit/";
-pub(crate) const TENANT_BUDGET: &str = "tenant_budget/";
+pub(crate) const NAMED_LIMIT: &str = "tenant_limit/";
+pub(crate) const NAMED_BUDGET: &str = "tenant_budget/";
 
 impl Ledger {
     /// The whole state as keys and values, in key order; empty before the group is founded.
@@ -31,10 +31,14 @@ impl Ledger {
             (BUDGET.to_owned(), value_to_json(&self.budget)),
         ]);
         all.extend(self.members.iter().map(|(node, record)| (members::key(*node), value_to_json(record))));
-        let limits = self.tenant_limits.iter();
-        all.extend(limits.map(|(tenant, slots)| (format!("{TENANT_LIMIT}{tenant}"), value_to_json(slots))));
-        let budgets = self.tenant_budgets.iter();
-        all.extend(budgets.map(|(tenant, own)| (format!("{TENANT_BUDGET}{tenant}"), value_to_json(own))));
+        let limits = self.named_limits.iter();
+        all.extend(
+            limits.map(|(budget_name, slots)| (format!("{NAMED_LIMIT}{budget_name}"), value_to_json(slots))),
+        );
+        let budgets = self.named_budgets.iter();
+        all.extend(
+            budgets.map(|(budget_name, own)| (format!("{NAMED_BUDGET}{budget_name}"), value_to_json(own))),
+        );
         all.extend(self.shares.iter().map(|(node, share)| (share::key(*node), value_to_json(share))));
         all
     }
@@ -71,17 +75,17 @@ impl Ledger {
 
     fn read_list_entry(&mut self, key: &str, text: &str) -> Result<(), LedgerError> {
         let unknown = || LedgerError::UnknownKey(key.to_owned());
-        let read_tenant = |name: &str| name.parse::<Tenant>().map_err(|_| unknown());
+        let read_name = |name: &str| name.parse::<BudgetName>().map_err(|_| unknown());
         if let Some(node) = key.strip_prefix(MEMBER) {
             Arc::make_mut(&mut self.members)
                 .insert(node.parse().map_err(|_| unknown())?, value_from_json(key, text)?);
         } else if let Some(node) = key.strip_prefix(share::KEY) {
             Arc::make_mut(&mut self.shares)
                 .insert(node.parse().map_err(|_| unknown())?, value_from_json(key, text)?);
-        } else if let Some(name) = key.strip_prefix(TENANT_LIMIT) {
-            Arc::make_mut(&mut self.tenant_limits).insert(read_tenant(name)?, value_from_json(key, text)?);
-        } else if let Some(name) = key.strip_prefix(TENANT_BUDGET) {
-            Arc::make_mut(&mut self.tenant_budgets).insert(read_tenant(name)?, value_from_json(key, text)?);
+        } else if let Some(name) = key.strip_prefix(NAMED_LIMIT) {
+            Arc::make_mut(&mut self.named_limits).insert(read_name(name)?, value_from_json(key, text)?);
+        } else if let Some(name) = key.strip_prefix(NAMED_BUDGET) {
+            Arc::make_mut(&mut self.named_budgets).insert(read_name(name)?, value_from_json(key, text)?);
         } else {
             return Err(unknown());
         }

@@ -1,6 +1,6 @@
-//! Names of things in the ledger: nodes, incarnations, tenants.
+//! Names of things in the ledger: nodes, incarnations, budget names.
 //!
-//! Values are checked once, when they are created. A tenant's name comes from credentials and is untrusted:
+//! Values are checked once, when they are created. A budget name is untrusted:
 //! it must never be able to break out of a key.
 
 use std::fmt;
@@ -11,18 +11,18 @@ use serde::{Deserialize, Serialize};
 /// The lasting number of a node, from 1 upward.
 pub type NodeId = u64;
 
-/// The longest tenant name, in bytes; bounds keys of the state and labels of metrics.
-pub const TENANT_BYTES_MAX: usize = 128;
+/// The longest budget name, in bytes; bounds keys of the state and labels of metrics.
+pub const BUDGET_NAME_BYTES_MAX: usize = 128;
 
 /// Why a text is not an id.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum IdError {
-    /// A tenant name must have 1 to 128 bytes.
-    #[error("tenant name has {0} bytes; it must have 1 to {TENANT_BYTES_MAX}")]
-    TenantLength(usize),
-    /// A tenant name may hold letters, digits and `.`, `_`, `-`, `@`, `:`.
-    #[error("tenant name holds {0:?}; allowed are letters, digits and . _ - @ :")]
-    TenantCharacter(char),
+    /// A budget name must have 1 to 128 bytes.
+    #[error("budget name has {0} bytes; it must have 1 to {BUDGET_NAME_BYTES_MAX}")]
+    BudgetNameLength(usize),
+    /// A budget name may hold letters, digits and `.`, `_`, `-`, `@`, `:`.
+    #[error("budget name holds {0:?}; allowed are letters, digits and . _ - @ :")]
+    BudgetNameCharacter(char),
     /// An incarnation is 32 hexadecimal digits.
     #[error("incarnation {0:?} is not 32 hexadecimal digits")]
     Incarnation(String),
@@ -91,9 +91,9 @@ impl TryFrom<String> for Incarnation {
 /// The unit for which use is counted. 1 to 128 bytes of letters, digits and `. _ - @ :`.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 #[serde(into = "String", try_from = "String")]
-pub struct Tenant(String);
+pub struct BudgetName(String);
 
-impl Tenant {
+impl BudgetName {
     /// The name as text.
     #[must_use]
     pub fn as_str(&self) -> &str {
@@ -101,25 +101,25 @@ impl Tenant {
     }
 }
 
-impl std::borrow::Borrow<str> for Tenant {
+impl std::borrow::Borrow<str> for BudgetName {
     fn borrow(&self) -> &str {
         &self.0
     }
 }
 
-impl fmt::Display for Tenant {
+impl fmt::Display for BudgetName {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(&self.0)
     }
 }
 
-impl From<Tenant> for String {
-    fn from(tenant: Tenant) -> Self {
-        tenant.0
+impl From<BudgetName> for String {
+    fn from(budget_name: BudgetName) -> Self {
+        budget_name.0
     }
 }
 
-impl FromStr for Tenant {
+impl FromStr for BudgetName {
     type Err = IdError;
 
     fn from_str(text: &str) -> Result<Self, IdError> {
@@ -127,16 +127,16 @@ impl FromStr for Tenant {
     }
 }
 
-impl TryFrom<String> for Tenant {
+impl TryFrom<String> for BudgetName {
     type Error = IdError;
 
     fn try_from(text: String) -> Result<Self, IdError> {
-        if text.is_empty() || text.len() > TENANT_BYTES_MAX {
-            return Err(IdError::TenantLength(text.len()));
+        if text.is_empty() || text.len() > BUDGET_NAME_BYTES_MAX {
+            return Err(IdError::BudgetNameLength(text.len()));
         }
         let is_allowed = |c: char| c.is_ascii_alphanumeric() || matches!(c, '.' | '_' | '-' | '@' | ':');
         match text.chars().find(|&c| !is_allowed(c)) {
-            Some(c) => Err(IdError::TenantCharacter(c)),
+            Some(c) => Err(IdError::BudgetNameCharacter(c)),
             None => Ok(Self(text)),
         }
     }
@@ -155,10 +155,10 @@ mod tests {
     }
 
     #[test]
-    fn a_tenant_name_cannot_hold_a_slash_or_be_too_long() {
-        assert_eq!("a/b".parse::<Tenant>(), Err(IdError::TenantCharacter('/')));
-        assert_eq!("".parse::<Tenant>(), Err(IdError::TenantLength(0)));
-        assert!("x".repeat(TENANT_BYTES_MAX).parse::<Tenant>().is_ok());
-        assert_eq!("x".repeat(129).parse::<Tenant>(), Err(IdError::TenantLength(129)));
+    fn a_budget_name_cannot_hold_a_slash_or_be_too_long() {
+        assert_eq!("a/b".parse::<BudgetName>(), Err(IdError::BudgetNameCharacter('/')));
+        assert_eq!("".parse::<BudgetName>(), Err(IdError::BudgetNameLength(0)));
+        assert!("x".repeat(BUDGET_NAME_BYTES_MAX).parse::<BudgetName>().is_ok());
+        assert_eq!("x".repeat(129).parse::<BudgetName>(), Err(IdError::BudgetNameLength(129)));
     }
 }

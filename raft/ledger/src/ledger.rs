@@ -10,13 +10,13 @@ use serde::{Deserialize, Serialize};
 
 use crate::budgets::BUDGETS_MAX;
 use crate::command::Command;
-use crate::entries::{BUDGET, LIMITS, TENANT_BUDGET, TENANT_LIMIT};
-use crate::id::{Incarnation, NodeId, Tenant};
-use crate::limits::{Budget, Limits, TENANTS_MAX};
+use crate::entries::{BUDGET, LIMITS, NAMED_BUDGET, NAMED_LIMIT};
+use crate::id::{BudgetName, Incarnation, NodeId};
+use crate::limits::{BUDGET_NAMES_MAX, Budget, Limits};
 use crate::members::{self, MEMBERS_MAX, MemberClaim, MemberRecord};
 use crate::receipt::{Reason, Receipt};
 use crate::share::Share;
-use crate::wire::{KEPT_VERSION, STATE_VERSION, value_to_json};
+use crate::wire::{GUARANTEE_VERSION, STATE_VERSION, value_to_json};
 
 /// The longest cluster id, in bytes.
 const CLUSTER_ID_BYTES_MAX: usize = 64;
@@ -45,15 +45,15 @@ pub(crate) struct Cluster {
 /// The replicated truth.
 ///
 /// Cloning is cheap, because every reader of the state holds a clone. Tables are shared until they change, so
-/// a command that changes one member does not copy a hundred thousand tenants.
+/// a command that changes one member does not copy a hundred thousand named budgets.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct Ledger {
     pub(crate) cluster: Option<Cluster>,
     pub(crate) members: Arc<BTreeMap<NodeId, MemberRecord>>,
     pub(crate) limits: Limits,
     pub(crate) budget: Budget,
-    pub(crate) tenant_limits: Arc<BTreeMap<Tenant, u32>>,
-    pub(crate) tenant_budgets: Arc<BTreeMap<Tenant, Budget>>,
+    pub(crate) named_limits: Arc<BTreeMap<BudgetName, u32>>,
+    pub(crate) named_budgets: Arc<BTreeMap<BudgetName, Budget>>,
     pub(crate) shares: Arc<BTreeMap<NodeId, Share>>,
 }
 
@@ -99,16 +99,16 @@ impl Ledger {
         &self.budget
     }
 
-    /// Tenants with slots of their own.
+    /// Named budgets with slots of their own.
     #[must_use]
-    pub fn tenant_limits(&self) -> &BTreeMap<Tenant, u32> {
-        &self.tenant_limits
+    pub fn named_limits(&self) -> &BTreeMap<BudgetName, u32> {
+        &self.named_limits
     }
 
-    /// Tenants with a rate of their own.
+    /// Named budgets with a rate of their own.
     #[must_use]
-    pub fn tenant_budgets(&self) -> &BTreeMap<Tenant, Budget> {
-        &self.tenant_budgets
+    pub fn named_budgets(&self) -> &BTreeMap<BudgetName, Budget> {
+        &self.named_budgets
     }
 
     /// Applies the command at log index `index`: the only way the state changes.
@@ -119,8 +119,8 @@ impl Ledger {
         match self.decide(index, command) {
             Ok((receipt, mut changes)) => {
                 self.retarget(was_over, &mut changes);
-                debug_assert_eq!(crate::laws::broken(self), None, "after {command:?}");
-                debug_assert!(crate::laws::sum_is_lawful(was_granted, self), "after {command:?}");
+                debug_assert_eq!(crate::invariants::broken(self), None, "after {command:?}");
+                debug_assert!(crate::invariants::sum_is_lawful(was_granted, self), "after {command:?}");
                 (receipt, changes)
             }
             Err(reason) => (Receipt::Refused(reason), Vec::new()),
@@ -138,8 +138,8 @@ impl Ledger {
         match command {
             Command::Open(opening) => self.open(index, opening),
             Command::Renew { renewals } => self.renew(index, renewals),
-            Command::Expire { node, session, renewed_at } => {
-                self.expire(*node, *session, *renewed_at).map(done)
+            Command::Expire { node, lease_id, renewed_at } => {
+                self.expire(*node, *lease_id, *renewed_at).map(done)
             }
             Command::SetTargets { targets } => Ok(done(self.set_targets(targets))),
             other => self.decide_plain(index, other).map(done),
@@ -154,14 +154,14 @@ impl Ledger {
                 self.remove_member(*node, *incarnation, *dead, *now)
             }
             Command::SetDraining { node, draining } => self.set_draining(*node, *draining),
-            Command::SetLimit { tenant: None, connections } => {
+            Command::SetLimit { budget_name: None, connections } => {
                 let Some(connections) = *connections else {
                     return Err(out_of_range("the cluster's connection limit cannot be removed"));
                 };
                 self.set_limits(Limits { connections, ..self.limits.clone() })
             }
-            Command::SetLimit { tenant: Some(tenant), connections } => {
-                self.set_tenant_limit(tenant, *connections)
+            Command::SetLimit { budget_name: Some(budget_name), connections } => {
+                self.set_named_limit(budget_name, *connections)
             }
             Command::SetLease { lease_ms, drift_ppm, margin_ms } => self.set_limits(Limits {
                 lease_ms: *lease_ms,
@@ -172,13 +172,15 @@ impl Ledger {
             Command::SetGuaranteed { percent } => {
                 self.set_limits(Limits { guaranteed_percent: *percent, ..self.limits.clone() })
             }
-            Command::SetBudget { tenant: None, budget } => {
+            Command::SetBudget { budget_name: None, budget } => {
                 let Some(budget) = *budget else {
                     return Err(out_of_range("the cluster's budget cannot be removed"));
                 };
                 self.set_budget(budget)
             }
-            Command::SetBudget { tenant: Some(tenant), budget } => self.set_tenant_budget(tenant, *budget),
+            Command::SetBudget { budget_name: Some(budget_name), budget } => {
+                self.set_named_budget(budget_name, *budget)
+            }
             Command::Found { .. }
             | Command::Open(_)
             | Command::Renew { .. }
@@ -228,7 +230,7 @@ impl Ledger {
         if let Some(problem) = claim.problem() {
             return Err(out_of_range(problem));
         }
-        if self.shares.values().any(|share| share.start > 0) && claim.reads < KEPT_VERSION {
+        if self.shares.values().any(|share| share.start > 0) && claim.reads < GUARANTEE_VERSION {
             return Err(out_of_range(
                 "this node's release is older than the cluster's; update this node first",
             ));
@@ -293,14 +295,16 @@ impl Ledger {
         if let Some(problem) = limits.problem() {
             return Err(out_of_range(problem));
         }
-        if let Some((tenant, _)) = self.tenant_limits.iter().find(|(_, slots)| **slots > limits.connections) {
-            return Err(above_cluster(tenant, "connections", limits.connections));
+        if let Some((budget_name, _)) =
+            self.named_limits.iter().find(|(_, slots)| **slots > limits.connections)
+        {
+            return Err(above_cluster(budget_name, "connections", limits.connections));
         }
-        let kept = self.kept_away();
-        if kept > 0 && kept >= u64::from(limits.connections) {
-            let away = self.shares.iter().filter(|(_, share)| share.away && share.kept > 0);
+        let guaranteed = self.guaranteed_away();
+        if guaranteed > 0 && guaranteed >= u64::from(limits.connections) {
+            let away = self.shares.iter().filter(|(_, share)| share.away && share.guaranteed > 0);
             let nodes = away.map(|(node, _)| *node).collect();
-            return Err(Reason::KeptAway { nodes, kept, connections: limits.connections });
+            return Err(Reason::GuaranteedAway { nodes, guaranteed, connections: limits.connections });
         }
         if self.limits == limits {
             return Ok(Vec::new());
@@ -310,11 +314,11 @@ impl Ledger {
         Ok(vec![change])
     }
 
-    fn set_tenant_limit(&mut self, tenant: &Tenant, connections: Option<u32>) -> Outcome {
+    fn set_named_limit(&mut self, budget_name: &BudgetName, connections: Option<u32>) -> Outcome {
         if connections.is_some_and(|slots| slots > self.limits.connections) {
-            return Err(above_cluster(tenant, "connections", self.limits.connections));
+            return Err(above_cluster(budget_name, "connections", self.limits.connections));
         }
-        set_tenant(&mut self.tenant_limits, TENANT_LIMIT, tenant, connections)
+        set_named(&mut self.named_limits, NAMED_LIMIT, budget_name, connections)
     }
 
     fn set_budget(&mut self, budget: Budget) -> Outcome {
@@ -328,35 +332,35 @@ impl Ledger {
         Ok(vec![Change { key: BUDGET.to_owned(), value: Some(value_to_json(&budget)) }])
     }
 
-    fn set_tenant_budget(&mut self, tenant: &Tenant, budget: Option<Budget>) -> Outcome {
+    fn set_named_budget(&mut self, budget_name: &BudgetName, budget: Option<Budget>) -> Outcome {
         if let Some(problem) = budget.and_then(|own| own.problem()) {
             return Err(out_of_range(problem));
         }
-        let is_new = budget.is_some() && !self.tenant_budgets.contains_key(tenant);
-        if is_new && self.tenant_budgets.len() >= BUDGETS_MAX {
+        let is_new = budget.is_some() && !self.named_budgets.contains_key(budget_name);
+        if is_new && self.named_budgets.len() >= BUDGETS_MAX {
             return Err(Reason::Full { what: "budgets".to_owned(), max: BUDGETS_MAX as u64 });
         }
-        set_tenant(&mut self.tenant_budgets, TENANT_BUDGET, tenant, budget)
+        set_named(&mut self.named_budgets, NAMED_BUDGET, budget_name, budget)
     }
 }
 
-fn set_tenant<T: Clone + PartialEq + Serialize>(
-    list: &mut Arc<BTreeMap<Tenant, T>>,
+fn set_named<T: Clone + PartialEq + Serialize>(
+    list: &mut Arc<BTreeMap<BudgetName, T>>,
     prefix: &str,
-    tenant: &Tenant,
+    budget_name: &BudgetName,
     value: Option<T>,
 ) -> Outcome {
-    if list.get(tenant) == value.as_ref() {
+    if list.get(budget_name) == value.as_ref() {
         return Ok(Vec::new());
     }
-    if value.is_some() && !list.contains_key(tenant) && list.len() >= TENANTS_MAX {
-        return Err(Reason::Full { what: "tenants".to_owned(), max: TENANTS_MAX as u64 });
+    if value.is_some() && !list.contains_key(budget_name) && list.len() >= BUDGET_NAMES_MAX {
+        return Err(Reason::Full { what: "tenants".to_owned(), max: BUDGET_NAMES_MAX as u64 });
     }
-    let change = Change { key: format!("{prefix}{tenant}"), value: value.as_ref().map(value_to_json) };
+    let change = Change { key: format!("{prefix}{budget_name}"), value: value.as_ref().map(value_to_json) };
     let list = Arc::make_mut(list);
     match value {
-        Some(value) => list.insert(tenant.clone(), value),
-        None => list.remove(tenant),
+        Some(value) => list.insert(budget_name.clone(), value),
+        None => list.remove(budget_name),
     };
     Ok(vec![change])
 }
@@ -365,6 +369,6 @@ fn out_of_range(problem: &str) -> Reason {
     Reason::OutOfRange { problem: problem.to_owned() }
 }
 
-fn above_cluster(tenant: &Tenant, what: &str, whole: u32) -> Reason {
-    Reason::AboveCluster { tenant: tenant.clone(), what: what.to_owned(), whole }
+fn above_cluster(budget_name: &BudgetName, what: &str, whole: u32) -> Reason {
+    Reason::AboveCluster { budget_name: budget_name.clone(), what: what.to_owned(), whole }
 }

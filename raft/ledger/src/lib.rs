@@ -9,7 +9,7 @@ mod budgets;
 mod command;
 mod entries;
 mod id;
-pub mod laws;
+pub mod invariants;
 mod ledger;
 mod limits;
 mod members;
@@ -19,18 +19,18 @@ mod share;
 mod shares;
 mod wire;
 
-pub use budgets::{BUDGETS_MAX, BudgetPart, CLUSTER_BUDGET, Division, Portion, WHOLE};
+pub use budgets::{BUDGETS_MAX, BudgetShare, CLUSTER_BUDGET, Division, Fraction, WHOLE};
 pub use command::Command;
-pub use id::{IdError, Incarnation, NodeId, TENANT_BYTES_MAX, Tenant};
+pub use id::{BUDGET_NAME_BYTES_MAX, BudgetName, IdError, Incarnation, NodeId};
 pub use ledger::{Change, Ledger};
 pub use limits::{
-    Budget, CONNECTIONS_MAX, DRIFT_PPM_MAX, GUARANTEED_PERCENT_MAX, LEASE_MS_MAX, LEASE_MS_MIN, Limits,
-    MARGIN_MS_MAX, RATE_MAX, TENANTS_MAX,
+    BUDGET_NAMES_MAX, Budget, CONNECTIONS_MAX, DRIFT_PPM_MAX, GUARANTEED_PERCENT_MAX, LEASE_MS_MAX,
+    LEASE_MS_MIN, Limits, MARGIN_MS_MAX, RATE_MAX,
 };
 pub use members::{MEMBERS_MAX, MemberClaim, MemberRecord};
 pub use policy::{CHUNK_MAX, LITTLE_FREE};
 pub use receipt::{Reason, Receipt};
 pub use share::{
-    Amount, Grant, Instance, Kept, Opening, RENEWALS_MAX, Renewal, SessionId, Share, longer_lease,
+    Amount, Grant, Guarantee, Instance, LeaseId, Opening, RENEWALS_MAX, Renewal, Share, longer_lease,
 };
-pub use wire::{KEPT_VERSION, LedgerError, VERSION};
+pub use wire::{GUARANTEE_VERSION, LedgerError, VERSION};

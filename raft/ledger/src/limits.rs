@@ -1,15 +1,15 @@
 //! Limits and budgets: the cluster's ceilings, in whole numbers.
 //!
-//! Slots of connections and tokens of a rate, for the whole cluster and for single tenants. A tenant's number
-//! is never above the cluster's.
+//! Slots of connections and tokens of a rate, for the whole cluster and for single named budgets. A named
+//! budget's number is never above the cluster's.
 
 use serde::{Deserialize, Serialize};
 
 /// The largest rate or burst; leaves room to multiply by a microsecond in 64 bits.
 pub const RATE_MAX: u32 = 1_000_000_000;
 
-/// The most tenants with numbers of their own; bounds the state.
-pub const TENANTS_MAX: usize = 100_000;
+/// The most named budgets with numbers of their own; bounds the state.
+pub const BUDGET_NAMES_MAX: usize = 100_000;
 
 /// The largest limit of connections.
 pub const CONNECTIONS_MAX: u32 = 1_000_000_000;
@@ -23,7 +23,7 @@ pub const LEASE_MS_MAX: u32 = 3_600_000;
 /// The largest clock drift that a lease can allow for: 10 %.
 pub const DRIFT_PPM_MAX: u32 = 100_000;
 
-/// The largest guaranteed part, in percent: with it a node keeps all that it has, in a cluster of any size.
+/// The largest guaranteed share, in percent: with it a node keeps all that it has, in a cluster of any size.
 pub const GUARANTEED_PERCENT_MAX: u32 = 6_400;
 
 /// The largest extra wait before a share expires.
@@ -40,7 +40,8 @@ pub struct Limits {
     pub drift_ppm: u32,
     /// Extra wait before a share expires, in milliseconds.
     pub margin_ms: u32,
-    /// Part of its even share of `connections` that a node keeps without contact to the cluster, in percent.
+    /// Percentage of its even share of `connections` that a node keeps without contact to the cluster, in
+    /// percent.
     #[serde(default = "whole", skip_serializing_if = "is_whole")]
     pub guaranteed_percent: u32,
 }

@@ -1,15 +1,15 @@
 //! The size of a grant: division by demand, in whole numbers.
 //!
 //! Nothing here can break the limit, because a grant only uses free connections. The policy decides which
-//! node is served first. A node below its fair part of the limit never waits for a node above it, and no node
-//! takes everything that is left while much is free.
+//! node is served first. A node below its fair share of the limit never waits for a node above it, and no
+//! node takes everything that is left while much is free.
 
 use crate::budgets::WHOLE;
 use crate::id::NodeId;
 use crate::ledger::Ledger;
 use crate::share::Share;
 
-/// The most connections that one renewal is given beyond the fair part.
+/// The most connections that one renewal is given beyond the fair share.
 pub const CHUNK_MAX: u32 = 5_000;
 
 /// Up to this number of free connections, one renewal may take all of them; above it, half.
@@ -23,22 +23,22 @@ impl Ledger {
         members.max(share.nodes_expected).max(1)
     }
 
-    /// A node's part if all had the same.
+    /// A node's share if all had the same.
     #[must_use]
     pub fn fair_share(&self, share: &Share) -> u32 {
         self.limits.connections / self.nodes(share)
     }
 
-    /// Connections that a node keeps without contact to the cluster, if it holds as many: the set part of
+    /// Connections that a node keeps without contact to the cluster, if it holds as many: the set share of
     /// [`Ledger::fair_share`]. None while it is drained.
     #[must_use]
     pub fn guaranteed(&self, node: NodeId, share: &Share) -> u32 {
         self.guaranteed_of(self.limits.connections, node, share).min(share.ceiling)
     }
 
-    /// Part of each budget that a node keeps in that case. Never more than an even part: a dead node must not
-    /// hold a whole budget.
-    pub(crate) fn guaranteed_portion(&self, node: NodeId, share: &Share) -> u32 {
+    /// Share of each budget that a node keeps in that case. Never more than an even share: a dead node must
+    /// not hold a whole budget.
+    pub(crate) fn guaranteed_fraction(&self, node: NodeId, share: &Share) -> u32 {
         self.guaranteed_of(WHOLE, node, share).min(WHOLE / self.nodes(share))
     }
 
@@ -59,7 +59,7 @@ impl Ledger {
         share.want.connections.min(share.ceiling).saturating_sub(share.granted.connections)
     }
 
-    /// Connections that nodes other than `node` lack of their fair parts; kept from a node above its own.
+    /// Connections that nodes other than `node` lack of their fair shares; kept from a node above its own.
     #[must_use]
     pub fn reserved(&self, node: NodeId) -> u32 {
         let lack = |(other, share): (&NodeId, &Share)| {
@@ -69,7 +69,7 @@ impl Ledger {
         self.shares.iter().map(lack).fold(0, u32::saturating_add)
     }
 
-    /// The fair part, as far as it is free: the initial size of a share.
+    /// The fair share, as far as it is free: the initial size of a share.
     pub(crate) fn first_grant(&self, share: &Share) -> u32 {
         self.lack_of_fair(share).min(self.free())
     }
@@ -84,8 +84,8 @@ impl Ledger {
         below_fair + (asked - below_fair).min(left)
     }
 
-    /// Connections to add so that an idle node has its fair part again, while much is free and no node waits.
-    /// The node can admit clients with them while there is no leader.
+    /// Connections to add so that an idle node has its fair share again, while much is free and no node
+    /// waits. The node can admit clients with them while there is no leader.
     pub(crate) fn top_up(&self, share: &Share) -> u32 {
         let (free, lack) = (self.free(), self.lack_of_fair(share));
         let is_plenty = free.saturating_sub(lack) >= self.limits.connections / 4;
@@ -93,7 +93,7 @@ impl Ledger {
         if is_plenty && !is_waiting { lack.min(free) } else { 0 }
     }
 
-    /// Connections that the share lacks of its fair part, as far as the node can serve it.
+    /// Connections that the share lacks of its fair share, as far as the node can serve it.
     fn lack_of_fair(&self, share: &Share) -> u32 {
         self.fair_share(share).min(share.ceiling).saturating_sub(share.granted.connections)
     }

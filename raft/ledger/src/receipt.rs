@@ -1,22 +1,22 @@
-//! Receipts: the answer to a command, the same on every node.
+//! Receipts: the response to a command, the same on every node.
 //!
 //! A refusal is an expected result, so it is a typed value. The caller decides what to report to the user.
 
 use serde::{Deserialize, Serialize};
 
-use crate::id::{Incarnation, NodeId, Tenant};
-use crate::share::{Grant, SessionId};
+use crate::id::{BudgetName, Incarnation, NodeId};
+use crate::share::{Grant, LeaseId};
 
-/// The answer to a command.
+/// The response to a command.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Receipt {
     /// The state is now as wished, whether or not this command changed it.
     Done,
     /// The state did not change.
     Refused(Reason),
-    /// A session was opened, or was open already.
+    /// A lease was opened, or was open already.
     Granted(Grant),
-    /// Answer to each renewal of the command, in its order.
+    /// Response to each renewal of the command, in its order.
     Renewed(Vec<Result<Grant, Reason>>),
 }
 
@@ -92,11 +92,12 @@ pub enum Reason {
         /// Condition that must hold.
         problem: String,
     },
-    /// A tenant's number may not exceed the cluster's.
-    #[error("{tenant} would be above the cluster's {what} of {whole}")]
+    /// A named budget's number may not exceed the cluster's.
+    #[error("{budget_name} would be above the cluster's {what} of {whole}")]
     AboveCluster {
         /// Owner of the number.
-        tenant: Tenant,
+        #[serde(rename = "tenant")]
+        budget_name: BudgetName,
         /// Which number.
         what: String,
         /// The cluster's number.
@@ -112,22 +113,25 @@ pub enum Reason {
     },
     /// Another process of the node may still be serving connections with its share.
     #[error(
-        "node {node} still has a quota from an earlier process (session {session}); it ends with its \
+        "node {node} still has a share from an earlier process (lease {lease_id}); it ends with its \
         lease"
     )]
     Busy {
         /// The node.
         node: NodeId,
-        /// The session on record.
-        session: SessionId,
+        /// The lease on record.
+        #[serde(rename = "session")]
+        lease_id: LeaseId,
     },
-    /// The session is over.
-    #[error("node {node} has no share of that session; on record is session {session}")]
-    StaleSession {
+    /// The lease is over.
+    #[error("node {node} has no share of that lease; on record is lease {lease_id}")]
+    #[serde(rename = "StaleSession")]
+    StaleLease {
         /// The node.
         node: NodeId,
-        /// The recorded session; 0 if there is none.
-        session: SessionId,
+        /// The recorded lease; 0 if there is none.
+        #[serde(rename = "session")]
+        lease_id: LeaseId,
     },
     /// A renewal as late or later was applied before.
     #[error("node {node} has renewed as number {seq} already")]
@@ -147,16 +151,18 @@ pub enum Reason {
     },
     /// A limit would be used up by nodes that are away.
     #[error(
-        "a limit of {connections} leaves nothing for the other nodes: {} keep {kept} connections without \
-         contact to the cluster. Start them, or if one is lost for good: erlmcp-node remove --id N --dead \
-         --now",
+        "a limit of {connections} leaves nothing for the other nodes: {} keep {guaranteed} connections \
+         without contact to the cluster. Start them, or if one is lost for good: erlmcp-node remove --id N \
+         --dead --now",
         list(nodes)
     )]
-    KeptAway {
+    #[serde(rename = "KeptAway")]
+    GuaranteedAway {
         /// The nodes.
         nodes: Vec<NodeId>,
         /// Connections that they keep.
-        kept: u64,
+        #[serde(rename = "kept")]
+        guaranteed: u64,
         /// The limit that was wanted.
         connections: u32,
     },

@@ -2,7 +2,7 @@
 //! ends.
 //!
 //! The sum of all shares stays within the limit, so no node has to ask another when a client connects. A
-//! part of a share has no end: the node keeps it when it cannot renew. A share belongs to a session of one
+//! part of a share has no end: the node keeps it when it cannot renew. A share belongs to a lease of one
 //! process; the next process of the node goes on with what that process kept.
 
 use std::collections::BTreeMap;
@@ -11,11 +11,11 @@ use std::str::FromStr;
 
 use serde::{Deserialize, Serialize};
 
-use crate::budgets::{BudgetPart, Portion};
-use crate::id::{IdError, Incarnation, NodeId, Tenant, hexadecimal};
+use crate::budgets::{BudgetShare, Fraction};
+use crate::id::{BudgetName, IdError, Incarnation, NodeId, hexadecimal};
 
-/// The session of a share: the log index of its `Open`, so it only grows.
-pub type SessionId = u64;
+/// The id of the lease of a share: the log index of its `Open`, so it only grows.
+pub type LeaseId = u64;
 
 /// The most renewals in one command: every member once.
 pub const RENEWALS_MAX: usize = crate::MEMBERS_MAX;
@@ -95,7 +95,7 @@ impl Amount {
 /// Connections that a process keeps without contact to the cluster. Since version 3 of commands.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, Default, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
-pub struct Kept {
+pub struct Guarantee {
     /// Number of the process's start in its data directory, from 1. No number is used twice.
     pub start: u64,
     /// Connections.
@@ -105,8 +105,9 @@ pub struct Kept {
 /// The share of one node.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Share {
-    /// Its session.
-    pub session: SessionId,
+    /// Its lease.
+    #[serde(rename = "session")]
+    pub lease_id: LeaseId,
     /// Incarnation of the member that opened it.
     pub incarnation: Incarnation,
     /// Process that opened it.
@@ -118,8 +119,8 @@ pub struct Share {
     /// Granted until the lease ends.
     pub granted: Amount,
     /// Connections of `granted` that the node keeps after the end of its lease.
-    #[serde(default, skip_serializing_if = "is_zero")]
-    pub kept: u32,
+    #[serde(rename = "kept", default, skip_serializing_if = "is_zero")]
+    pub guaranteed: u32,
     /// Number of the start of its process; 0 for a process that does not report it.
     #[serde(default, skip_serializing_if = "is_not_started")]
     pub start: u64,
@@ -130,9 +131,9 @@ pub struct Share {
     pub in_use: Amount,
     /// Wanted in all when it last renewed. Guides the division, as above.
     pub want: Amount,
-    /// Its parts of the cluster's budgets.
+    /// Its shares of the cluster's budgets.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
-    pub budgets: BTreeMap<Tenant, BudgetPart>,
+    pub budgets: BTreeMap<BudgetName, BudgetShare>,
     /// The most connections that the node can ever serve, as reported by the node.
     pub ceiling: u32,
     /// Nodes that the node's configuration expects in the cluster.
@@ -150,7 +151,7 @@ pub struct Share {
     pub orphan: bool,
 }
 
-/// Request of a process to open a session for its node.
+/// Request of a process to open a lease for its node.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Opening {
@@ -162,14 +163,14 @@ pub struct Opening {
     pub instance: Instance,
     /// Number of the attempt of this process, from 1.
     pub attempt: u32,
-    /// Session found on the node's disk: the proof of releases that do not report `kept` that the process of
-    /// that session no longer exists.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub previous_session: Option<SessionId>,
+    /// Lease id found on the node's disk: the proof of releases that do not report `guaranteed` that the
+    /// process of that lease no longer exists.
+    #[serde(rename = "previous_session", default, skip_serializing_if = "Option::is_none")]
+    pub previous_lease_id: Option<LeaseId>,
     /// Connections that the process serves already, as its predecessor kept them. A later start has the lock
     /// of the data directory, so the earlier process no longer exists.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub kept: Option<Kept>,
+    #[serde(rename = "kept", default, skip_serializing_if = "Option::is_none")]
+    pub guaranteed: Option<Guarantee>,
     /// The most connections that the node can ever serve.
     pub ceiling: u32,
     /// Nodes that its configuration expects in the cluster.
@@ -182,43 +183,45 @@ pub struct Opening {
 pub struct Renewal {
     /// The node.
     pub node: NodeId,
-    /// Session that it renews.
-    pub session: SessionId,
-    /// Its number in the session, from 1. One number is never sent with two contents.
+    /// Lease that it renews.
+    #[serde(rename = "session")]
+    pub lease_id: LeaseId,
+    /// Its number in the lease, from 1. One number is never sent with two contents.
     pub seq: u32,
     /// Connections that the node keeps until its lease ends: never less than are open on it.
     pub held: Amount,
     /// Connections of `held` that it keeps after that.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub kept: Option<Kept>,
+    #[serde(rename = "kept", default, skip_serializing_if = "Option::is_none")]
+    pub guaranteed: Option<Guarantee>,
     /// In use, at most `held`.
     pub in_use: Amount,
     /// Total number wanted; below `held` if some are not needed.
     pub want: Amount,
-    /// Parts of budgets that it holds, and what it needs of each. Since version 3 of commands.
+    /// Shares of budgets that it holds, and what it needs of each. Since version 3 of commands.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
-    pub budgets: BTreeMap<Tenant, BudgetPart>,
+    pub budgets: BTreeMap<BudgetName, BudgetShare>,
     /// The most connections that the node can ever serve.
     pub ceiling: u32,
-    /// Lease of the last grant that the node accepted in this session; of its opening before the first.
+    /// Lease of the last grant that the node accepted in this lease; of its opening before the first.
     pub lease_ms: Option<u32>,
 }
 
-/// The answer to an `Open` or a renewal.
+/// The response to an `Open` or a renewal.
 #[derive(Debug, Clone, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub struct Grant {
-    /// The session.
-    pub session: SessionId,
-    /// Number of the renewal that this answers; 0 for an opening.
+    /// The lease.
+    #[serde(rename = "session")]
+    pub lease_id: LeaseId,
+    /// Number of the renewal to which this responds; 0 for an opening.
     pub seq: u32,
     /// The whole share.
     pub share: Amount,
     /// Connections of it that the node keeps after the end of its lease.
-    #[serde(default, skip_serializing_if = "is_zero")]
-    pub kept: u32,
-    /// Its parts of the cluster's budgets.
+    #[serde(rename = "kept", default, skip_serializing_if = "is_zero")]
+    pub guaranteed: u32,
+    /// Its shares of the cluster's budgets.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
-    pub budgets: BTreeMap<Tenant, BudgetPart>,
+    pub budgets: BTreeMap<BudgetName, BudgetShare>,
     /// Number of connections to which the node must reduce its share.
     pub target: Option<u32>,
     /// Length of the lease, counted from the sending of the renewal; `None` means that it never ends.
@@ -228,7 +231,7 @@ pub struct Grant {
 impl Renewal {
     /// Whether it reports more than the second version of commands can.
     pub(crate) fn is_of_version_3(&self) -> bool {
-        self.kept.is_some() || !self.budgets.is_empty()
+        self.guaranteed.is_some() || !self.budgets.is_empty()
     }
 }
 
@@ -241,8 +244,9 @@ impl Share {
 
     /// Whether a part of it has no end.
     pub(crate) fn is_lasting(&self) -> bool {
-        let keeps_rate = self.budgets.values().any(|part| part.kept != Portion::default());
-        self.kept > 0 || keeps_rate || self.lease_ms.is_none()
+        let has_guaranteed_rate =
+            self.budgets.values().any(|budget_share| budget_share.guaranteed != Fraction::default());
+        self.guaranteed > 0 || has_guaranteed_rate || self.lease_ms.is_none()
     }
 }
 

@@ -1,7 +1,7 @@
 //! Commands about shares: opening, renewing, expiring, recalling.
 //!
-//! Five rules make it safe: a session is replaced only if its process is known to be gone; a renewal counts
-//! only in its session and in order; a grant uses only free connections; a share ends only if it was not
+//! Five rules make it safe: a lease is replaced only if its process is known to be gone; a renewal counts
+//! only in its lease and in order; a grant uses only free connections; a share ends only if it was not
 //! renewed since its end was decided; and what a node keeps becomes less only when the node says so. The
 //! policy chooses the size of grants, and no rule of safety depends on it. See docs/quota.md.
 
@@ -13,7 +13,7 @@ use crate::id::{Incarnation, NodeId};
 use crate::ledger::{Change, Ledger};
 use crate::members::MemberRecord;
 use crate::receipt::{Reason, Receipt};
-use crate::share::{self, Amount, Grant, Opening, RENEWALS_MAX, Renewal, SessionId, Share, longer_lease};
+use crate::share::{self, Amount, Grant, LeaseId, Opening, RENEWALS_MAX, Renewal, Share, longer_lease};
 use crate::wire::value_to_json;
 
 impl Ledger {
@@ -43,9 +43,9 @@ impl Ledger {
     }
 
     pub(crate) fn open(&mut self, index: u64, opening: &Opening) -> Result<(Receipt, Vec<Change>), Reason> {
-        let Opening { node, incarnation, instance, attempt, previous_session, kept, .. } = *opening;
-        let start = kept.map_or(0, |kept| kept.start);
-        let served = |of: u32| kept.map_or(0, |kept| of.min(kept.connections));
+        let Opening { node, incarnation, instance, attempt, previous_lease_id, guaranteed, .. } = *opening;
+        let start = guaranteed.map_or(0, |guaranteed| guaranteed.start);
+        let served = |of: u32| guaranteed.map_or(0, |guaranteed| of.min(guaranteed.connections));
         let mut carried = (0, 0);
         let Some(member) = self.members.get(&node) else {
             return Err(Reason::NotAMember { node });
@@ -61,24 +61,25 @@ impl Ledger {
             let is_late = share.instance == instance && attempt <= share.attempt
                 || !share.orphan && start < share.start;
             // The requesting process asks again, or holds the lock of the directory in which the process of
-            // that session ran, so that process no longer exists.
-            let is_proven = !share.orphan && (start > share.start || previous_session == Some(share.session));
+            // that lease ran, so that process no longer exists.
+            let is_proven =
+                !share.orphan && (start > share.start || previous_lease_id == Some(share.lease_id));
             let is_empty = share.is_empty();
             if is_late || !(is_empty || is_proven || is_own) {
-                return Err(Reason::Busy { node, session: share.session });
+                return Err(Reason::Busy { node, lease_id: share.lease_id });
             }
             if !share.orphan {
-                carried = (served(share.granted.connections), served(share.kept));
+                carried = (served(share.granted.connections), served(share.guaranteed));
             }
         }
         let share = Share {
-            session: index,
+            lease_id: index,
             incarnation,
             instance,
             attempt,
             seq: 0,
             granted: Amount::of_connections(carried.0),
-            kept: carried.1,
+            guaranteed: carried.1,
             start,
             away: false,
             in_use: Amount::default(),
@@ -97,10 +98,10 @@ impl Ledger {
 
     fn grant_of(&self, share: &Share) -> Grant {
         Grant {
-            session: share.session,
+            lease_id: share.lease_id,
             seq: share.seq,
             share: share.granted,
-            kept: share.kept,
+            guaranteed: share.guaranteed,
             budgets: share.budgets.clone(),
             target: share.target,
             lease_ms: self.limits.lease_ms,
@@ -119,25 +120,25 @@ impl Ledger {
             });
         }
         let mut written = BTreeSet::new();
-        let mut answers = Vec::with_capacity(renewals.len());
+        let mut responses = Vec::with_capacity(renewals.len());
         for renewal in renewals {
-            let answer = self.renew_one(index, renewal);
-            if answer.is_ok() {
+            let response = self.renew_one(index, renewal);
+            if response.is_ok() {
                 written.insert(renewal.node);
             }
-            answers.push(answer);
+            responses.push(response);
         }
         let changes = written.into_iter().map(|node| self.share_change(node)).collect();
-        Ok((Receipt::Renewed(answers), changes))
+        Ok((Receipt::Renewed(responses), changes))
     }
 
     fn renew_one(&mut self, index: u64, renewal: &Renewal) -> Result<Grant, Reason> {
         let node = renewal.node;
         let mut share = match self.shares.get(&node) {
-            Some(share) if share.session == renewal.session && !share.orphan => share.clone(),
+            Some(share) if share.lease_id == renewal.lease_id && !share.orphan => share.clone(),
             other => {
-                let session = other.map_or(0, |share| share.session);
-                return Err(Reason::StaleSession { node, session });
+                let lease_id = other.map_or(0, |share| share.lease_id);
+                return Err(Reason::StaleLease { node, lease_id });
             }
         };
         if renewal.seq <= share.seq {
@@ -148,8 +149,11 @@ impl Ledger {
         let held = share.granted.connections.min(renewal.held.connections);
         share.seq = renewal.seq;
         share.granted = Amount::of_connections(held);
-        share.kept = share.kept.min(held).min(renewal.kept.map_or(u32::MAX, |kept| kept.connections));
-        share.start = renewal.kept.map_or(share.start, |kept| kept.start);
+        share.guaranteed = share
+            .guaranteed
+            .min(held)
+            .min(renewal.guaranteed.map_or(u32::MAX, |guaranteed| guaranteed.connections));
+        share.start = renewal.guaranteed.map_or(share.start, |guaranteed| guaranteed.start);
         share.away = false;
         share.in_use = renewal.in_use;
         share.want = renewal.want;
@@ -170,8 +174,9 @@ impl Ledger {
             };
             share.granted = Amount::of_connections(held.saturating_add(added));
         }
-        if renewal.kept.is_some() {
-            share.kept = share.kept.max(self.guaranteed(node, &share).min(share.granted.connections));
+        if renewal.guaranteed.is_some() {
+            share.guaranteed =
+                share.guaranteed.max(self.guaranteed(node, &share).min(share.granted.connections));
         }
         let grant = self.grant_of(&share);
         self.insert_share(node, share);
@@ -181,26 +186,26 @@ impl Ledger {
     pub(crate) fn expire(
         &mut self,
         node: NodeId,
-        session: SessionId,
+        lease_id: LeaseId,
         renewed_at: u64,
     ) -> Result<Vec<Change>, Reason> {
         match self.shares.get(&node) {
-            Some(share) if share.session == session && share.renewed_at == renewed_at => {
-                // A process that does not report its start keeps nothing, and opens another session.
+            Some(share) if share.lease_id == lease_id && share.renewed_at == renewed_at => {
+                // A process that does not report its start keeps nothing, and opens another lease.
                 let is_over = share.orphan || share.start == 0;
                 let left = (!is_over).then(|| Share {
-                    granted: Amount::of_connections(share.kept),
+                    granted: Amount::of_connections(share.guaranteed),
                     away: true,
-                    budgets: budgets::kept(&share.budgets),
+                    budgets: budgets::guaranteed(&share.budgets),
                     target: None,
                     ..share.clone()
                 });
                 Ok(vec![self.write_share(node, left)])
             }
-            Some(share) if share.session == session => {
+            Some(share) if share.lease_id == lease_id => {
                 Err(Reason::Renewed { node, renewed_at: share.renewed_at })
             }
-            other => Err(Reason::StaleSession { node, session: other.map_or(0, |share| share.session) }),
+            other => Err(Reason::StaleLease { node, lease_id: other.map_or(0, |share| share.lease_id) }),
         }
     }
 
@@ -243,20 +248,20 @@ impl Ledger {
 
     /// Connections reserved for nodes that are away. They cannot be asked to give any back.
     #[must_use]
-    pub fn kept_away(&self) -> u64 {
+    pub fn guaranteed_away(&self) -> u64 {
         let away = self.shares.values().filter(|share| share.away);
         away.map(|share| u64::from(share.granted.connections)).sum()
     }
 
     /// Gives every share a target while more is granted than the limit, and takes the targets back when that
-    /// is over. Nodes that are away have none: the others make room for what these keep. `was_over` is how it
-    /// stood before this command.
+    /// is over. Nodes that are away have none: the others leave room for what these keep. `was_over` is how
+    /// it stood before this command.
     pub(crate) fn retarget(&mut self, was_over: bool, changes: &mut Vec<Change>) {
         let is_over = self.is_over();
         if !is_over && !was_over {
             return;
         }
-        let away = self.kept_away();
+        let away = self.guaranteed_away();
         let limit = u64::from(self.limits.connections).saturating_sub(away);
         let sum = self.granted().saturating_sub(away).max(1);
         let target_of = |share: &Share| {
@@ -264,11 +269,11 @@ impl Ledger {
                 return None;
             }
             // Both factors have at most 30 bits. Below the share, as the limit is below the sum.
-            let part = u64::from(share.granted.connections) * limit / sum;
-            let part = u32::try_from(part).unwrap_or(u32::MAX);
-            // What others give back raises the part: a target is lowered only for a node that went away, or a
-            // limit that was lowered again.
-            Some(share.target.map_or(part, |target| target.min(part)))
+            let budget_share = u64::from(share.granted.connections) * limit / sum;
+            let budget_share = u32::try_from(budget_share).unwrap_or(u32::MAX);
+            // What others give back raises the share: a target is lowered only for a node that went away, or
+            // a limit that was lowered again.
+            Some(share.target.map_or(budget_share, |target| target.min(budget_share)))
         };
         let shares = self.shares.iter().map(|(node, share)| (*node, target_of(share), share));
         let moved = shares.filter(|(_, target, share)| *target != share.target);

@@ -15,11 +15,11 @@ use crate::command::Command;
 /// |---|---|
 /// | 1 | members, limits, budgets |
 /// | 2 | shares: `open`, `renew`, `expire`, `set_targets`; `remove_member` with `now` |
-/// | 3 | guaranteed parts: `open` and `renew` with `kept`, `set_guaranteed`; budgets with `per_s` |
+/// | 3 | guaranteed shares: `open` and `renew` with `guaranteed`, `set_guaranteed`; budgets with `per_s` |
 pub const VERSION: u32 = 3;
 
 /// The first version in which nodes report what they keep.
-pub const KEPT_VERSION: u32 = 3;
+pub const GUARANTEE_VERSION: u32 = 3;
 
 /// The format of the state that a new cluster writes, and the newest one that this release reads. It does not
 /// change when keys are only added: these belong to commands of a format that every member reads.

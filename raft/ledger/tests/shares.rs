@@ -4,8 +4,8 @@
 use std::collections::BTreeMap;
 
 use erlmcp_ledger::{
-    Amount, Budget, CHUNK_MAX, Command, Grant, Incarnation, Instance, Kept, Ledger, Limits, MemberClaim,
-    Opening, Reason, Receipt, Renewal, Share, laws,
+    Amount, Budget, CHUNK_MAX, Command, Grant, Guarantee, Incarnation, Instance, Ledger, Limits, MemberClaim,
+    Opening, Reason, Receipt, Renewal, Share, invariants,
 };
 
 /// A ledger with the log index of its last command.
@@ -40,8 +40,8 @@ impl Log {
         self.index += 1;
         let before = self.ledger.clone();
         let (receipt, changes) = self.ledger.apply(self.index, &command);
-        assert!(laws::step_is_lawful(&before, &command, &receipt, &self.ledger), "{command:?}");
-        assert!(laws::changes_tell_the_step(&before, &changes, &self.ledger), "{command:?}");
+        assert!(invariants::step_is_lawful(&before, &command, &receipt, &self.ledger), "{command:?}");
+        assert!(invariants::changes_tell_the_step(&before, &changes, &self.ledger), "{command:?}");
         receipt
     }
 
@@ -61,7 +61,7 @@ impl Log {
 
     fn renew_as(&mut self, renewal: Renewal) -> Result<Grant, Reason> {
         match self.apply(Command::Renew { renewals: vec![renewal] }) {
-            Receipt::Renewed(mut answers) => answers.remove(0),
+            Receipt::Renewed(mut responses) => responses.remove(0),
             other => panic!("{other:?}"),
         }
     }
@@ -75,7 +75,7 @@ impl Log {
     }
 
     fn set_limit(&mut self, connections: u32) {
-        let command = Command::SetLimit { tenant: None, connections: Some(connections) };
+        let command = Command::SetLimit { budget_name: None, connections: Some(connections) };
         assert_eq!(self.apply(command), Receipt::Done);
     }
 
@@ -90,14 +90,14 @@ impl Log {
     }
 }
 
-fn opening(node: u64, instance: u128, attempt: u32, previous_session: Option<u64>) -> Opening {
+fn opening(node: u64, instance: u128, attempt: u32, previous_lease_id: Option<u64>) -> Opening {
     Opening {
         node,
         incarnation: Incarnation::new(node.into()),
         instance: Instance::new(instance),
         attempt,
-        previous_session,
-        kept: None,
+        previous_lease_id,
+        guaranteed: None,
         ceiling: 1_000_000,
         nodes_expected: 4,
     }
@@ -106,10 +106,10 @@ fn opening(node: u64, instance: u128, attempt: u32, previous_session: Option<u64
 fn renewal(node: u64, share: &Share, held: u32, want: u32) -> Renewal {
     Renewal {
         node,
-        session: share.session,
+        lease_id: share.lease_id,
         seq: share.seq,
         held: Amount::of_connections(held),
-        kept: None,
+        guaranteed: None,
         in_use: Amount::of_connections(held),
         want: Amount::of_connections(want),
         budgets: BTreeMap::new(),
@@ -122,7 +122,7 @@ fn renewal(node: u64, share: &Share, held: u32, want: u32) -> Renewal {
 fn four_nodes_start_with_a_quarter_each_and_an_opening_grants_nothing() {
     let mut log = Log::new(1, 100_000);
     let grant = log.open(opening(1, 1, 1, None)).unwrap();
-    assert_eq!((grant.session, grant.seq, grant.share.connections), (log.index, 0, 0));
+    assert_eq!((grant.lease_id, grant.seq, grant.share.connections), (log.index, 0, 0));
     assert_eq!(log.renew(1, 0, 0).unwrap().share.connections, 25_000, "one of four that are expected");
     assert_eq!(Log::all_open(4, 100_000).ledger.free(), 0);
     assert_eq!(Log::all_open(5, 100_000).granted(5), 20_000);
@@ -131,23 +131,23 @@ fn four_nodes_start_with_a_quarter_each_and_an_opening_grants_nothing() {
 #[test]
 fn a_share_is_reopened_only_with_proof_that_its_process_has_ended() {
     let mut log = Log::all_open(4, 100_000);
-    let session = log.share(2).session;
-    let busy = Err(Reason::Busy { node: 2, session });
+    let lease_id = log.share(2).lease_id;
+    let busy = Err(Reason::Busy { node: 2, lease_id });
     let before = log.ledger.clone();
     assert_eq!(log.open(opening(2, 9, 1, None)), busy, "another process without proof");
-    assert_eq!(log.open(opening(2, 9, 1, Some(session - 1))), busy, "an older session");
-    assert_eq!(log.open(opening(2, 9, 1, Some(session + 1))), busy, "a newer one is no proof either");
+    assert_eq!(log.open(opening(2, 9, 1, Some(lease_id - 1))), busy, "an older lease");
+    assert_eq!(log.open(opening(2, 9, 1, Some(lease_id + 1))), busy, "a newer one is no proof either");
     assert_eq!(log.open(opening(2, 1, 1, None)), busy, "the same attempt, late");
     assert_eq!(log.ledger, before, "busy changes nothing");
 
-    let again = log.open(opening(2, 9, 1, Some(session))).unwrap();
+    let again = log.open(opening(2, 9, 1, Some(lease_id))).unwrap();
     assert_eq!((log.granted(2), log.ledger.free()), (0, 25_000), "the dead process's connections are free");
-    assert_eq!(log.open(opening(2, 9, 1, Some(session))).unwrap(), again, "doubled: the same session");
-    assert_eq!(log.share(2).renewed_at, again.session, "and not renewed by it");
+    assert_eq!(log.open(opening(2, 9, 1, Some(lease_id))).unwrap(), again, "doubled: the same lease");
+    assert_eq!(log.share(2).renewed_at, again.lease_id, "and not renewed by it");
     let second = log.open(opening(2, 9, 2, None)).unwrap();
-    assert!(second.session > again.session, "the process itself may try again");
-    let late = opening(2, 9, 1, Some(session));
-    assert_eq!(log.open(late), Err(Reason::Busy { node: 2, session: second.session }), "but not go back");
+    assert!(second.lease_id > again.lease_id, "the process itself may try again");
+    let late = opening(2, 9, 1, Some(lease_id));
+    assert_eq!(log.open(late), Err(Reason::Busy { node: 2, lease_id: second.lease_id }), "but not go back");
 
     let stranger = Opening { incarnation: Incarnation::new(77), ..opening(2, 9, 3, None) };
     let known = Incarnation::new(2);
@@ -156,7 +156,7 @@ fn a_share_is_reopened_only_with_proof_that_its_process_has_ended() {
 }
 
 #[test]
-fn a_renewal_counts_once_and_only_in_its_session() {
+fn a_renewal_counts_once_and_only_in_its_lease() {
     let mut log = Log::all_open(4, 100_000);
     let share = log.share(1).clone();
     assert_eq!(log.renew_as(renewal(1, &share, 0, 0)), Err(Reason::StaleSeq { node: 1, seq: 1 }));
@@ -166,9 +166,9 @@ fn a_renewal_counts_once_and_only_in_its_session() {
     let older = Renewal { seq: 4, ..renewal(1, &share, 25_000, 25_000) };
     assert_eq!(log.renew_as(older), Err(Reason::StaleSeq { node: 1, seq: 5 }));
     assert_eq!(log.granted(1), 20_000);
-    let other = Renewal { session: share.session + 1, seq: 9, ..renewal(1, &share, 0, 0) };
-    let session = share.session;
-    assert_eq!(log.renew_as(other), Err(Reason::StaleSession { node: 1, session }));
+    let other = Renewal { lease_id: share.lease_id + 1, seq: 9, ..renewal(1, &share, 0, 0) };
+    let lease_id = share.lease_id;
+    assert_eq!(log.renew_as(other), Err(Reason::StaleLease { node: 1, lease_id }));
     let more = Renewal { seq: 6, ..renewal(1, &share, 90_000, 0) };
     assert_eq!(log.renew_as(more).unwrap().share.connections, 20_000, "nobody holds more than was granted");
     let many = vec![renewal(1, &share, 0, 0); 65];
@@ -201,7 +201,7 @@ fn a_grant_never_exceeds_the_free_the_wanted_or_the_servable_connections() {
 }
 
 #[test]
-fn a_node_above_its_part_waits_for_those_below_theirs() {
+fn a_node_above_its_share_waits_for_those_below_theirs() {
     let mut log = Log::all_open(4, 1_000);
     log.renew(2, 100, 100).unwrap();
     log.renew(1, 250, 400).unwrap();
@@ -240,7 +240,7 @@ fn a_target_ends_with_the_renewal_that_meets_it_and_gives_nothing_in_it() {
     assert_eq!(log.granted(1), 180);
     assert_eq!(log.renew(1, 100, 300).unwrap().target, None);
     assert_eq!((log.granted(1), log.ledger.free()), (100, 150));
-    assert_eq!(log.share(1).session, share.session);
+    assert_eq!(log.share(1).lease_id, share.lease_id);
     log.renew(1, 100, 300).unwrap();
     assert_eq!(log.granted(1), 250, "a target that ended does not cap growth");
     log.apply(Command::SetTargets { targets: BTreeMap::from([(3, Some(7))]) });
@@ -270,7 +270,7 @@ fn a_lowered_limit_takes_effect_as_nodes_release() {
     }
     assert!(
         log.ledger.granted() <= 400,
-        "{}: the idle make room for the one that cannot",
+        "{}: the idle give connections to the one that cannot",
         log.ledger.granted()
     );
     assert!(log.ledger.shares().values().all(|share| share.target.is_none()), "and nobody is recalled more");
@@ -280,17 +280,17 @@ fn a_lowered_limit_takes_effect_as_nodes_release() {
 fn a_share_expires_only_if_it_was_not_renewed_since() {
     let mut log = Log::all_open(4, 1_000);
     let share = log.share(1).clone();
-    let expire = |session, renewed_at| Command::Expire { node: 1, session, renewed_at };
+    let expire = |lease_id, renewed_at| Command::Expire { node: 1, lease_id, renewed_at };
     log.renew(1, 250, 250).unwrap();
     let renewed_at = log.share(1).renewed_at;
     let raced = Reason::Renewed { node: 1, renewed_at };
-    assert_eq!(log.apply(expire(share.session, share.renewed_at)), Receipt::Refused(raced));
-    let stale = Reason::StaleSession { node: 1, session: share.session };
-    assert_eq!(log.apply(expire(share.session + 1, renewed_at)), Receipt::Refused(stale));
-    assert_eq!(log.apply(expire(share.session, renewed_at)), Receipt::Done);
+    assert_eq!(log.apply(expire(share.lease_id, share.renewed_at)), Receipt::Refused(raced));
+    let stale = Reason::StaleLease { node: 1, lease_id: share.lease_id };
+    assert_eq!(log.apply(expire(share.lease_id + 1, renewed_at)), Receipt::Refused(stale));
+    assert_eq!(log.apply(expire(share.lease_id, renewed_at)), Receipt::Done);
     assert_eq!((log.ledger.shares().get(&1), log.ledger.free()), (None, 250));
     let late = Renewal { seq: 9, ..renewal(1, &share, 250, 250) };
-    assert_eq!(log.renew_as(late), Err(Reason::StaleSession { node: 1, session: 0 }));
+    assert_eq!(log.renew_as(late), Err(Reason::StaleLease { node: 1, lease_id: 0 }));
     log.open(opening(1, 8, 1, None)).unwrap();
 }
 
@@ -301,7 +301,7 @@ fn the_lease_of_a_share_is_the_longer_of_the_accepted_and_the_offered_one() {
     log.apply(set(Some(5_000)));
     assert_eq!(log.share(1).lease_ms, Some(30_000), "the node has not heard of it");
     assert_eq!(log.renew(1, 250, 250).unwrap().lease_ms, Some(5_000));
-    assert_eq!(log.share(1).lease_ms, Some(30_000), "it last accepted 30 s, and may never see this answer");
+    assert_eq!(log.share(1).lease_ms, Some(30_000), "it last accepted 30 s, and may never see this response");
     let share = log.share(1).clone();
     let heard = Renewal { seq: share.seq + 1, lease_ms: Some(5_000), ..renewal(1, &share, 250, 250) };
     log.renew_as(heard).unwrap();
@@ -325,12 +325,12 @@ fn the_share_of_a_removed_member_is_an_orphan_until_it_expires() {
     assert!(orphan.orphan);
     let claim = MemberClaim { incarnation: Incarnation::new(22), ..claim(2) };
     log.apply(Command::PutMember { node: 2, claim, returning: false });
-    let next = Opening { incarnation: Incarnation::new(22), ..opening(2, 5, 1, Some(orphan.session)) };
-    let busy = Reason::Busy { node: 2, session: orphan.session };
+    let next = Opening { incarnation: Incarnation::new(22), ..opening(2, 5, 1, Some(orphan.lease_id)) };
+    let busy = Reason::Busy { node: 2, lease_id: orphan.lease_id };
     assert_eq!(log.open(next), Err(busy), "the old process may still serve");
-    let stale = Reason::StaleSession { node: 2, session: orphan.session };
+    let stale = Reason::StaleLease { node: 2, lease_id: orphan.lease_id };
     assert_eq!(log.renew(2, 250, 250), Err(stale), "which nobody renews");
-    let expire = Command::Expire { node: 2, session: orphan.session, renewed_at: orphan.renewed_at };
+    let expire = Command::Expire { node: 2, lease_id: orphan.lease_id, renewed_at: orphan.renewed_at };
     assert_eq!(log.apply(expire), Receipt::Done);
     log.open(next).unwrap();
     assert_eq!(log.renew(2, 0, 0).unwrap().share.connections, 250);
@@ -366,16 +366,16 @@ fn a_draining_node_gets_nothing_and_can_be_removed_once_its_share_is_returned() 
     log.renew(3, 0, 900).unwrap();
     log.open(opening(3, 33, 1, None)).unwrap();
     log.renew(3, 0, 900).unwrap();
-    assert_eq!(log.granted(3), 0, "the first renewal of a session gives nothing either");
+    assert_eq!(log.granted(3), 0, "the first renewal of a lease gives nothing either");
     let remove = Command::RemoveMember { node: 3, incarnation: None, dead: false, now: false };
     assert_eq!(log.apply(remove), Receipt::Done);
     assert_eq!(log.ledger.shares().get(&3), None);
 }
 
-/// Opens a session of the process with this start, which serves `kept` connections already.
-fn started(node: u64, start: u64, kept: u32) -> Opening {
-    let kept = Some(Kept { start, connections: kept });
-    Opening { kept, ..opening(node, start.into(), 1, None) }
+/// Opens a lease for the process with this start, which serves `guaranteed` connections already.
+fn started(node: u64, start: u64, guaranteed: u32) -> Opening {
+    let guaranteed = Some(Guarantee { start, connections: guaranteed });
+    Opening { guaranteed, ..opening(node, start.into(), 1, None) }
 }
 
 impl Log {
@@ -389,53 +389,53 @@ impl Log {
         log
     }
 
-    /// Renews: holds `held` connections, and `kept` of them without a lease.
-    fn keep(&mut self, node: u64, held: u32, kept: u32) -> Result<Grant, Reason> {
+    /// Renews: holds `held` connections, and `guaranteed` of them without a lease.
+    fn keep(&mut self, node: u64, held: u32, guaranteed: u32) -> Result<Grant, Reason> {
         let share = self.share(node).clone();
-        let kept = Some(Kept { start: share.start, connections: kept });
-        self.renew_as(Renewal { seq: share.seq + 1, kept, ..renewal(node, &share, held, held) })
+        let guaranteed = Some(Guarantee { start: share.start, connections: guaranteed });
+        self.renew_as(Renewal { seq: share.seq + 1, guaranteed, ..renewal(node, &share, held, held) })
     }
 
     fn expire(&mut self, node: u64) {
-        let Share { session, renewed_at, .. } = *self.share(node);
-        assert_eq!(self.apply(Command::Expire { node, session, renewed_at }), Receipt::Done);
+        let Share { lease_id, renewed_at, .. } = *self.share(node);
+        assert_eq!(self.apply(Command::Expire { node, lease_id, renewed_at }), Receipt::Done);
     }
 }
 
 #[test]
-fn at_the_end_of_its_lease_a_node_keeps_its_guaranteed_part() {
+fn at_the_end_of_its_lease_a_node_keeps_its_guaranteed_share() {
     let mut log = Log::all_keep(4, 1_000);
-    assert_eq!((log.granted(1), log.share(1).kept), (250, 250), "nothing is lent, so nothing is lost");
+    assert_eq!((log.granted(1), log.share(1).guaranteed), (250, 250), "nothing is lent, so nothing is lost");
     for node in 2..=4 {
         log.keep(node, 50, 50).unwrap();
     }
     log.renew(1, 250, 900).unwrap();
     let grown = log.granted(1);
-    assert!(grown > 250 && log.share(1).kept == 250, "{:?}", log.share(1));
+    assert!(grown > 250 && log.share(1).guaranteed == 250, "{:?}", log.share(1));
     log.expire(1);
     assert_eq!((log.granted(1), log.share(1).away), (250, true));
     let back = log.keep(1, 250, 250).unwrap();
-    assert_eq!((back.share.connections, back.kept, log.share(1).away), (250, 250, false));
+    assert_eq!((back.share.connections, back.guaranteed, log.share(1).away), (250, 250, false));
     log.apply(Command::SetGuaranteed { percent: 40 });
-    assert_eq!(log.keep(1, 250, 250).unwrap().kept, 250, "only the node itself can make it less");
-    assert_eq!(log.keep(1, 250, 0).unwrap().kept, 100);
+    assert_eq!(log.keep(1, 250, 250).unwrap().guaranteed, 250, "only the node itself can make it less");
+    assert_eq!(log.keep(1, 250, 0).unwrap().guaranteed, 100);
 }
 
 #[test]
 fn a_restarted_process_goes_on_with_what_the_one_before_kept() {
     let mut log = Log::all_keep(4, 1_000);
-    let session = log.share(2).session;
+    let lease_id = log.share(2).lease_id;
     assert_eq!(log.open(started(2, 1, 250)), log.open(started(2, 1, 250)), "the same start is no proof");
-    assert_eq!(log.share(2).session, session);
+    assert_eq!(log.share(2).lease_id, lease_id);
     let grant = log.open(started(2, 2, 200)).unwrap();
-    assert_eq!((grant.share.connections, grant.kept, log.ledger.free()), (200, 200, 50));
-    let late = Err(Reason::Busy { node: 2, session: grant.session });
+    assert_eq!((grant.share.connections, grant.guaranteed, log.ledger.free()), (200, 200, 50));
+    let late = Err(Reason::Busy { node: 2, lease_id: grant.lease_id });
     assert_eq!(log.open(Opening { attempt: 9, ..started(2, 1, 0) }), late, "of the process before");
-    assert_eq!(log.open(opening(2, 7, 1, Some(grant.session))), late, "of an older release");
+    assert_eq!(log.open(opening(2, 7, 1, Some(grant.lease_id))), late, "of an older release");
 }
 
 #[test]
-fn a_kept_part_is_freed_only_if_the_operator_confirms_that_its_node_does_not_run() {
+fn a_guaranteed_share_is_freed_only_if_the_operator_confirms_that_its_node_does_not_run() {
     let mut log = Log::all_keep(4, 1_000);
     let remove = |node, dead, now| Command::RemoveMember { node, incarnation: None, dead, now };
     log.expire(2);
@@ -445,7 +445,7 @@ fn a_kept_part_is_freed_only_if_the_operator_confirms_that_its_node_does_not_run
     assert_eq!(log.ledger.free(), 250);
     // Drained, a node keeps nothing beyond its lease.
     log.apply(Command::SetDraining { node: 3, draining: true });
-    assert_eq!(log.keep(3, 10, 0).unwrap().kept, 0);
+    assert_eq!(log.keep(3, 10, 0).unwrap().guaranteed, 0);
     assert_eq!(log.apply(remove(3, false, false)), Receipt::Done);
     assert!(log.share(3).orphan);
 }
@@ -454,7 +454,7 @@ fn a_kept_part_is_freed_only_if_the_operator_confirms_that_its_node_does_not_run
 fn a_lowered_limit_leaves_out_what_nodes_keep_that_are_away() {
     let mut log = Log::all_keep(4, 1_000);
     log.expire(4);
-    let too_low = Command::SetLimit { tenant: None, connections: Some(250) };
+    let too_low = Command::SetLimit { budget_name: None, connections: Some(250) };
     let Receipt::Refused(reason) = log.apply(too_low) else { panic!("nothing would be left for the others") };
     assert!(reason.to_string().contains("node 4 keep"), "{reason}");
     log.set_limit(700);
@@ -479,7 +479,7 @@ fn a_node_of_an_older_release_cannot_join_once_nodes_report_what_they_keep() {
 
 /// The texts are those of the release before nodes reported what they keep.
 #[test]
-fn a_share_of_the_release_before_goes_on_and_gets_a_part_that_is_kept() {
+fn a_share_of_the_release_before_goes_on_and_gets_a_share_that_is_kept() {
     let row = concat!(
         r#"{"session":7,"incarnation":"00000000000000000000000000000002","#,
         r#""instance":"00000000000000000000000000000001","attempt":1,"seq":3,"granted":{"connections":250},"#,
@@ -504,12 +504,12 @@ fn a_share_of_the_release_before_goes_on_and_gets_a_part_that_is_kept() {
     assert_eq!(command.version(), 2);
     log.apply(command);
     assert_eq!(
-        (log.granted(2), log.share(2).kept),
+        (log.granted(2), log.share(2).guaranteed),
         (250, 0),
         "the old process closes all at the end of its lease"
     );
-    let kept = Some(Kept { start: 1, connections: 0 });
+    let guaranteed = Some(Guarantee { start: 1, connections: 0 });
     let share = log.share(2).clone();
-    let grant = log.renew_as(Renewal { seq: 5, kept, ..renewal(2, &share, 250, 250) }).unwrap();
-    assert_eq!((grant.kept, log.share(2).start), (250, 1));
+    let grant = log.renew_as(Renewal { seq: 5, guaranteed, ..renewal(2, &share, 250, 250) }).unwrap();
+    assert_eq!((grant.guaranteed, log.share(2).start), (250, 1));
 }

@@ -56,7 +56,7 @@ impl Proven {
 #[serde(default)]
 pub struct TurnedAway {
     /// Connections without a signed request in time, or in favour of newer ones.
-    pub strangers: u64,
+    pub unauthenticated: u64,
     /// Requests with a wrong signature, time or receiver, or received twice.
     pub unproven: u64,
     /// Requests for which the budget of nonces was full.
@@ -218,14 +218,14 @@ mod tests {
     fn signatures_cover_the_texts_that_nodes_of_other_releases_expect() {
         let (one, two) = pair();
         let request = one.sign("POST", "/a", b"", None, 0);
-        let answer = two.sign_answer(&request, StatusCode::GONE, None);
+        let response = two.sign_response(&request, StatusCode::GONE, None);
         let [time, nonce, from] = [TIME, NONCE, FROM].map(|name| header(&request, name).unwrap());
         let empty = "e3b0c44298fc1c149afbf4c8996fb92427ae41e4649b934ca495991b7852b855";
-        let asked =
+        let request_headers =
             format!("erlmcp-peer-v2\nPOST\n/a\n{empty}\n{time}\n{nonce}\n{from}\n-\n0123456789abcdef");
-        let [time, from] = [TIME, FROM].map(|name| header(&answer, name).unwrap());
-        let answered = format!("erlmcp-answer-v2\n{nonce}\n410\n-\n{time}\n{from}");
-        for (headers, text) in [(&request, asked), (&answer, answered)] {
+        let [time, from] = [TIME, FROM].map(|name| header(&response, name).unwrap());
+        let responded = format!("erlmcp-answer-v2\n{nonce}\n410\n-\n{time}\n{from}");
+        for (headers, text) in [(&request, request_headers), (&response, responded)] {
             let signature =
                 hmac::sign(&hmac::Key::new(hmac::HMAC_SHA256, SECRET.as_bytes()), text.as_bytes());
             assert_eq!(headers[SIGNATURE], HEXLOWER.encode(signature.as_ref()), "{text}");
@@ -277,8 +277,8 @@ mod tests {
         for off in [window + 1_000, -window - 1_000] {
             let headers = one.sign("POST", "/a", b"", None, off);
             assert!(matches!(two.verify("POST", "/a", &headers), Err(AuthError::Stale(_))));
-            let answer = two.sign_answer(&headers, StatusCode::UNAUTHORIZED, Some(b""));
-            let proven = one.verify_answer(&headers, None, StatusCode::UNAUTHORIZED, &answer);
+            let response = two.sign_response(&headers, StatusCode::UNAUTHORIZED, Some(b""));
+            let proven = one.verify_response(&headers, None, StatusCode::UNAUTHORIZED, &response);
             let ahead = proven.unwrap().ahead_ms;
             assert!(ahead.abs() < 5_000, "both clocks are this machine's, yet {ahead} ms apart");
         }

@@ -23,11 +23,11 @@ use crate::causes::with_causes;
 use crate::error::{LeaderHint, PeerError, PeerRefusal};
 use crate::links::Links;
 use crate::node_tag::NodeTag;
-use crate::response_auth::ProvenAnswer;
+use crate::response_auth::VerifiedResponse;
 
-/// The largest answer that is read: a snapshot's acknowledgement or a list of members is far below.
-const ANSWER_BYTES_MAX: usize = 1024 * 1024;
-/// The longest answer to a client's message.
+/// The largest response that is read: a snapshot's acknowledgement or a list of members is far below.
+const RESPONSE_BYTES_MAX: usize = 1024 * 1024;
+/// The longest response to a client's message.
 const RELAYED_BYTES_MAX: usize = 64 * 1024 * 1024;
 
 /// Idle connections kept for one address and channel.
@@ -45,7 +45,7 @@ const CLOCKS_MAX: usize = 1_024;
 /// A difference between clocks that explains why a request was not taken.
 const CLOCK_MS: u64 = 100;
 
-/// Characters of an unauthenticated answer that are shown.
+/// Characters of an unauthenticated response that are shown.
 const WORDS_MAX: usize = 300;
 
 /// Which connections a request takes.
@@ -68,12 +68,12 @@ pub enum PeerChannel {
 pub struct Target {
     /// `host:port`.
     pub address: String,
-    /// Node that must answer there; `None` when that is not known yet.
+    /// Node that must respond there; `None` when that is not known yet.
     pub node: Option<NodeTag>,
 }
 
 impl LeaderHint {
-    /// As a target that only this very node may answer.
+    /// As a target that only this very node may respond from.
     #[must_use]
     pub fn target(&self) -> Target {
         Target {
@@ -110,9 +110,9 @@ impl PeerClient {
         self.auth.me
     }
 
-    /// Records that `node` has answered a message of Raft just now.
-    pub fn note_raft_answer(&self, node: NodeId) {
-        self.auth.links.note_raft_answer(node, self.auth.clock.uptime_ms());
+    /// Records that `node` has responded to a message of Raft just now.
+    pub fn note_raft_response(&self, node: NodeId) {
+        self.auth.links.note_raft_response(node, self.auth.clock.uptime_ms());
     }
 
     /// Which nodes this node reaches, and which reach it.
@@ -127,7 +127,7 @@ impl PeerClient {
         *self.auth.turned_away.lock()
     }
 
-    /// Sends `body` by POST and reads the whole answer, within `time`.
+    /// Sends `body` by POST and reads the whole response, within `time`.
     ///
     /// # Errors
     /// [`PeerError`]; only with [`PeerError::Lost`] it is unknown whether the other side acted.
@@ -142,12 +142,13 @@ impl PeerClient {
         let exchange = async {
             let mut request = Request::new(body);
             *request.method_mut() = Method::POST;
-            let (answer, proven) = self.request(target, channel, path, request).await?;
-            let (head, body) = answer.into_parts();
-            let bytes_max = if channel == PeerChannel::Relay { RELAYED_BYTES_MAX } else { ANSWER_BYTES_MAX };
-            let body = read_answer(&target.address, body, bytes_max).await?;
+            let (response, proven) = self.request(target, channel, path, request).await?;
+            let (head, body) = response.into_parts();
+            let bytes_max =
+                if channel == PeerChannel::Relay { RELAYED_BYTES_MAX } else { RESPONSE_BYTES_MAX };
+            let body = read_response(&target.address, body, bytes_max).await?;
             if !proven.is_body(&body) {
-                return Err(lost(&target.address, "the answer is not the one that was signed".to_owned()));
+                return Err(lost(&target.address, "the response is not the one that was signed".to_owned()));
             }
             if head.status.is_success() {
                 Ok(body)
@@ -159,15 +160,15 @@ impl PeerClient {
             }
         };
         let begin_ms = self.auth.clock.uptime_ms();
-        let answer = match tokio::time::timeout(time, exchange).await {
-            Ok(answer) => answer,
-            Err(_) => Err(lost(&target.address, format!("no answer within {} ms", time.as_millis()))),
+        let response = match tokio::time::timeout(time, exchange).await {
+            Ok(response) => response,
+            Err(_) => Err(lost(&target.address, format!("no response within {} ms", time.as_millis()))),
         };
-        // Answers of Raft wait for the disk of the other side, so they say nothing of the link.
+        // Responses of Raft wait for the disk of the other side, so they say nothing of the link.
         if let (PeerChannel::Control, Some(node)) = (channel, target.node) {
-            match &answer {
+            match &response {
                 Ok(_) | Err(PeerError::Refused { .. }) => {
-                    self.auth.links.note_answer(node.id, self.auth.clock.uptime_ms());
+                    self.auth.links.note_response(node.id, self.auth.clock.uptime_ms());
                 }
                 Err(PeerError::Unreachable { .. } | PeerError::Lost { .. }) => {
                     self.auth.links.note_silence(node.id, begin_ms);
@@ -175,12 +176,12 @@ impl PeerClient {
                 Err(PeerError::Unproven { .. }) => {}
             }
         }
-        answer
+        response
     }
 
-    /// Sends `request` to `path` and returns the answer with its head, whatever its status, so
+    /// Sends `request` to `path` and returns the response with its head, whatever its status, so
     /// that a caller can stream it. The head is proven to be from a peer; the body only where
-    /// [`ProvenAnswer::is_body`] confirms it. There is no time limit: add one. A body must be within the
+    /// [`VerifiedResponse::is_body`] confirms it. There is no time limit: add one. A body must be within the
     /// receiver's limit for the path.
     ///
     /// # Errors
@@ -191,7 +192,7 @@ impl PeerClient {
         channel: PeerChannel,
         path: &str,
         mut request: Request<Bytes>,
-    ) -> Result<(Response<Incoming>, ProvenAnswer), PeerError> {
+    ) -> Result<(Response<Incoming>, VerifiedResponse), PeerError> {
         let address = &target.address;
         let uri = format!("http://{address}{path}").parse();
         *request.uri_mut() = uri.map_err(|error| unreachable(address, format!("not an address: {error}")))?;
@@ -200,21 +201,21 @@ impl PeerClient {
                 self.auth.sign(request.method().as_str(), path, request.body(), target.node, ahead_ms);
             let mut request = request.clone().map(Full::new);
             request.headers_mut().extend(proof.clone());
-            let answer = match self.lanes[channel as usize].request(request).await {
-                Ok(answer) => answer,
+            let response = match self.lanes[channel as usize].request(request).await {
+                Ok(response) => response,
                 Err(error) if error.is_connect() => return Err(unreachable(address, with_causes(&error))),
                 Err(error) => return Err(lost(address, with_causes(&error))),
             };
-            match self.auth.verify_answer(&proof, target.node, answer.status(), answer.headers()) {
-                Some(proven) => Ok((answer, proven)),
-                None => Err(unproven(address, answer).await),
+            match self.auth.verify_response(&proof, target.node, response.status(), response.headers()) {
+                Some(proven) => Ok((response, proven)),
+                None => Err(unproven(address, response).await),
             }
         };
         let ahead_ms = self.clocks.lock().get(address).copied().unwrap_or_default();
-        let (answer, proven) = send(ahead_ms).await?;
+        let (response, proven) = send(ahead_ms).await?;
         // A receiver refuses requests from before its start, so even a small difference counts.
-        if answer.status() != StatusCode::UNAUTHORIZED || proven.ahead_ms.abs_diff(ahead_ms) <= CLOCK_MS {
-            return Ok((answer, proven));
+        if response.status() != StatusCode::UNAUTHORIZED || proven.ahead_ms.abs_diff(ahead_ms) <= CLOCK_MS {
+            return Ok((response, proven));
         }
         self.note_clock(address, proven.ahead_ms);
         send(proven.ahead_ms).await
@@ -251,20 +252,20 @@ where
         .build(connector)
 }
 
-async fn read_answer(address: &str, body: Incoming, bytes_max: usize) -> Result<Bytes, PeerError> {
+async fn read_response(address: &str, body: Incoming, bytes_max: usize) -> Result<Bytes, PeerError> {
     match Limited::new(body, bytes_max).collect().await {
         Ok(whole) => Ok(whole.to_bytes()),
         Err(error) if error.is::<LengthLimitError>() => {
-            Err(lost(address, format!("the answer has more than {bytes_max} bytes")))
+            Err(lost(address, format!("the response has more than {bytes_max} bytes")))
         }
         Err(error) => Err(lost(address, error.to_string())),
     }
 }
 
-/// Answer of an unauthenticated process; most likely one of the two nodes was given another secret.
-async fn unproven(address: &str, answer: Response<Incoming>) -> PeerError {
-    let status = answer.status();
-    let body = read_answer(address, answer.into_body(), ANSWER_BYTES_MAX).await.unwrap_or_default();
+/// Response of an unauthenticated process; most likely one of the two nodes was given another secret.
+async fn unproven(address: &str, response: Response<Incoming>) -> PeerError {
+    let status = response.status();
+    let body = read_response(address, response.into_body(), RESPONSE_BYTES_MAX).await.unwrap_or_default();
     let PeerRefusal { code, message, .. } = refusal(status, &body);
     let printable = |text: String| text.chars().filter(|c| !c.is_control()).take(WORDS_MAX).collect();
     PeerError::Unproven { address: address.to_owned(), code: printable(code), message: printable(message) }
@@ -322,8 +323,8 @@ mod tests {
         }
     }
 
-    /// Answers one request with `word`, then closes.
-    async fn peer(word: &'static str) -> SocketAddr {
+    /// Responds to one request with `report`, then closes.
+    async fn peer(report: &'static str) -> SocketAddr {
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let address = listener.local_addr().unwrap();
         tokio::spawn(async move {
@@ -331,9 +332,9 @@ mod tests {
             let mut head = [0; 4096];
             assert!(stream.read(&mut head).await.unwrap() > 0);
             let head =
-                format!("HTTP/1.1 200 OK\r\nConnection: close\r\nContent-Length: {}\r\n\r\n", word.len());
-            let answer = format!("{head}{word}");
-            stream.write_all(answer.as_bytes()).await.unwrap();
+                format!("HTTP/1.1 200 OK\r\nConnection: close\r\nContent-Length: {}\r\n\r\n", report.len());
+            let response = format!("{head}{report}");
+            stream.write_all(response.as_bytes()).await.unwrap();
         });
         address
     }
@@ -343,10 +344,10 @@ mod tests {
         let (old, new) = (peer("old").await, peer("new").await);
         let moving = Moving(Arc::new(Mutex::new(VecDeque::from([old, new]))));
         let pool = pool(moving.clone());
-        for word in ["old", "new"] {
+        for report in ["old", "new"] {
             // Without a port of its own the address keeps that of the peer.
-            let answer = pool.get(http::Uri::from_static("http://node-1.peers/")).await.unwrap();
-            assert_eq!(answer.into_body().collect().await.unwrap().to_bytes(), word);
+            let response = pool.get(http::Uri::from_static("http://node-1.peers/")).await.unwrap();
+            assert_eq!(response.into_body().collect().await.unwrap().to_bytes(), report);
         }
         assert!(moving.0.lock().is_empty());
     }

@@ -1,10 +1,10 @@
-//! Reasons why a request to a peer has no answer.
+//! Reasons why a request to a peer has no response.
 
 use erlmcp_ledger::{Incarnation, NodeId};
 use hyper::StatusCode;
 use serde::{Deserialize, Serialize};
 
-/// Why a request has no answer.
+/// Why a request has no response.
 #[derive(Debug, Clone, thiserror::Error)]
 pub enum PeerError {
     /// No connection: nothing was sent.
@@ -16,21 +16,21 @@ pub enum PeerError {
         problem: String,
     },
     /// The connection broke, or the time was up: the other side may have acted.
-    #[error("no answer from {address}: {problem}")]
+    #[error("no response from {address}: {problem}")]
     Lost {
         /// Its address.
         address: String,
         /// Why.
         problem: String,
     },
-    /// The answer does not prove to be from a peer, so it is ignored.
-    #[error("the process at {address} does not have this cluster's secret; it answered ({code}): {message}")]
+    /// The response does not prove to be from a peer, so it is ignored.
+    #[error("the process at {address} does not have this cluster's secret; it responded ({code}): {message}")]
     Unproven {
         /// Its address.
         address: String,
         /// Code of the refusal.
         code: String,
-        /// Its answer.
+        /// Its response.
         message: String,
     },
     /// The other side refused.
@@ -38,7 +38,7 @@ pub enum PeerError {
     Refused {
         /// Its address.
         address: String,
-        /// Its answer.
+        /// Its response.
         refusal: PeerRefusal,
     },
 }
@@ -54,7 +54,7 @@ impl PeerError {
     }
 }
 
-/// The answer of a node that does not carry out a request.
+/// The response of a node that does not carry out a request.
 #[derive(Debug, Clone, Serialize, Deserialize)]
 pub struct PeerRefusal {
     /// The HTTP status. The other fields are the body, in JSON.
@@ -77,13 +77,13 @@ impl PeerRefusal {
     }
 
     /// Status 400: the request cannot be parsed.
-    pub fn unreadable(why: impl ToString) -> Self {
-        Self::new(StatusCode::BAD_REQUEST, "unreadable", why)
+    pub fn unreadable(reason: impl ToString) -> Self {
+        Self::new(StatusCode::BAD_REQUEST, "unreadable", reason)
     }
 
     /// Status 503: this node is stopping.
-    pub fn stopping(why: impl ToString) -> Self {
-        Self::new(StatusCode::SERVICE_UNAVAILABLE, "stopping", why)
+    pub fn stopping(reason: impl ToString) -> Self {
+        Self::new(StatusCode::SERVICE_UNAVAILABLE, "stopping", reason)
     }
 }
 

@@ -28,6 +28,6 @@ pub use links::Links;
 pub use node_tag::NodeTag;
 pub use nonces::CONSENSUS;
 pub use private_file::create_private_file;
-pub use response_auth::ProvenAnswer;
+pub use response_auth::VerifiedResponse;
 pub use secret::{ClusterSecret, SecretError};
 pub use server::{PeerReply, PeerRequest, PeerRoutes, PeerServer, to_body};

@@ -29,7 +29,7 @@ use tokio_util::sync::CancellationToken;
 use crate::auth::PeerAuth;
 use crate::error::PeerRefusal;
 use crate::node_tag::NodeTag;
-use crate::unauthenticated::{Guest, Strangers};
+use crate::unauthenticated::{NewConnection, Unauthenticated};
 
 /// Connections at the same time: five channels with 8 connections from each of 63 peers, and room to refuse
 /// unauthenticated ones.
@@ -48,8 +48,8 @@ const HEADER_BYTES_MAX: usize = 16 * 1024;
 /// Time for open requests to finish when the port closes.
 const CLOSE_TIME: Duration = Duration::from_secs(2);
 
-/// Pause after `accept` failed, for example for lack of file descriptors.
-const ACCEPT_PAUSE: Duration = Duration::from_millis(50);
+/// Backoff after `accept` failed, for example for lack of file descriptors.
+const ACCEPT_BACKOFF: Duration = Duration::from_millis(50);
 
 /// A signed request with its body. Mounted routers find it as an `Extension`.
 #[derive(Debug, Clone)]
@@ -70,10 +70,10 @@ impl PeerRequest {
     }
 }
 
-/// The answer to a peer: a body in JSON, or a refusal.
+/// The response to a peer: a body in JSON, or a refusal.
 pub type PeerReply = Result<Bytes, PeerRefusal>;
 
-/// `value` as the body of a request or an answer. It is empty, and the receiver cannot read it, if JSON
+/// `value` as the body of a request or a response. It is empty, and the receiver cannot read it, if JSON
 /// cannot express `value`.
 pub fn to_body(value: &impl serde::Serialize) -> Bytes {
     serde_json::to_vec(value).unwrap_or_default().into()
@@ -105,8 +105,8 @@ impl PeerRoutes {
         self.mount(path, bytes_max, Router::new().route(path, post(serve)).with_state(state.clone()))
     }
 
-    /// Mounts further routes, which may stream their answers, with bodies of up to `body_bytes_max` for every
-    /// path that begins with `prefix`.
+    /// Mounts further routes, which may stream their responses, with bodies of up to `body_bytes_max` for
+    /// every path that begins with `prefix`.
     #[must_use]
     pub fn mount(mut self, prefix: &str, body_bytes_max: usize, router: Router) -> Self {
         self.limits.push((prefix.to_owned(), body_bytes_max));
@@ -119,17 +119,18 @@ impl PeerRoutes {
 struct Port {
     auth: PeerAuth,
     limits: Vec<(String, usize)>,
-    strangers: Strangers,
+    unauthenticated: Unauthenticated,
     slots: Semaphore,
 }
 
 impl Port {
-    /// Waits until the connection of `guest` is authenticated, and takes a slot for peers; `None`: close it.
-    async fn place(&self, guest: &Guest) -> Option<SemaphorePermit<'_>> {
-        if guest.proven().await {
+    /// Waits until the connection of `connection` is authenticated, and takes a slot for peers; `None`: close
+    /// it.
+    async fn slot(&self, connection: &NewConnection) -> Option<SemaphorePermit<'_>> {
+        if connection.proven().await {
             return self.slots.try_acquire().ok();
         }
-        self.auth.turned_away.lock().strangers += 1;
+        self.auth.turned_away.lock().unauthenticated += 1;
         None
     }
 
@@ -140,25 +141,25 @@ impl Port {
 }
 
 async fn pass(State(port): State<Arc<Port>>, request: Request, next: Next) -> Response {
-    let asked = request.headers().clone();
-    let response = answer(&port, request, next).await.into_response();
+    let request_headers = request.headers().clone();
+    let response = respond(&port, request, next).await.into_response();
     let (mut head, body) = response.into_parts();
     // A body in memory is signed as a whole; of a stream, only the head.
     let (body, whole) = match http_body::Body::size_hint(&body).exact() {
         Some(_) => match to_bytes(body, usize::MAX).await {
             Ok(whole) => (Body::from(whole.clone()), Some(whole)),
             Err(error) => {
-                tracing::warn!(%error, "the connection to another node closed before the answer was sent");
+                tracing::warn!(%error, "the connection to another node closed before the response was sent");
                 return StatusCode::INTERNAL_SERVER_ERROR.into_response();
             }
         },
         None => (body, None),
     };
-    head.headers.extend(port.auth.sign_answer(&asked, head.status, whole.as_deref()));
+    head.headers.extend(port.auth.sign_response(&request_headers, head.status, whole.as_deref()));
     Response::from_parts(head, body)
 }
 
-async fn answer(port: &Port, request: Request, next: Next) -> Result<Response, PeerRefusal> {
+async fn respond(port: &Port, request: Request, next: Next) -> Result<Response, PeerRefusal> {
     let (mut head, body) = request.into_parts();
     let path = head.uri.path_and_query().map_or("/", |path| path.as_str());
     let max = port.body_bytes_max(head.uri.path());
@@ -171,7 +172,7 @@ async fn answer(port: &Port, request: Request, next: Next) -> Result<Response, P
         return Err(too_large());
     }
     let proven = port.auth.verify(head.method.as_str(), path, &head.headers)?;
-    if let Some(connection) = head.extensions.get::<Arc<Guest>>() {
+    if let Some(connection) = head.extensions.get::<Arc<NewConnection>>() {
         connection.prove();
     }
     let Ok(Ok(body)) = tokio::time::timeout(BODY_TIME, to_bytes(body, max)).await else {
@@ -205,7 +206,12 @@ impl PeerServer {
         let listener = TcpListener::from_std(listener)?;
         let address = listener.local_addr()?;
         let slots = Semaphore::new(CONNECTIONS_MAX);
-        let port = Arc::new(Port { auth, limits: routes.limits, strangers: Strangers::default(), slots });
+        let port = Arc::new(Port {
+            auth,
+            limits: routes.limits,
+            unauthenticated: Unauthenticated::default(),
+            slots,
+        });
         let missing = PeerRefusal::new(StatusCode::NOT_FOUND, "no_route", "this node does not know the path");
         let router = routes.router.fallback(missing).layer(from_fn_with_state(port.clone(), pass));
         let closing = CancellationToken::new();
@@ -241,7 +247,7 @@ async fn accept(listener: TcpListener, router: Router, closing: CancellationToke
             }
             Err(error) => {
                 tracing::warn!(%error, "cannot accept connections on the peer port");
-                tokio::time::sleep(ACCEPT_PAUSE).await;
+                tokio::time::sleep(ACCEPT_BACKOFF).await;
             }
         }
     }
@@ -253,20 +259,20 @@ async fn accept(listener: TcpListener, router: Router, closing: CancellationToke
 
 async fn converse(stream: TcpStream, router: Router, closing: CancellationToken, port: Arc<Port>) {
     let _ = stream.set_nodelay(true);
-    let guest = Arc::new(port.strangers.admit());
-    let service = TowerToHyperService::new(router.layer(Extension(guest.clone())));
+    let connection = Arc::new(port.unauthenticated.admit());
+    let service = TowerToHyperService::new(router.layer(Extension(connection.clone())));
     let exchanges = hyper::server::conn::http1::Builder::new()
         .timer(TokioTimer::new())
         .header_read_timeout(HEADER_TIME)
         .max_buf_size(HEADER_BYTES_MAX)
         .serve_connection(TokioIo::new(stream), service);
     let mut exchanges = std::pin::pin!(exchanges);
-    let mut place = None;
+    let mut permit = None;
     let ended: Result<(), hyper::Error> = loop {
         tokio::select! {
             ended = exchanges.as_mut() => break ended,
-            slot = port.place(&guest), if place.is_none() => match slot {
-                Some(slot) => place = Some(slot),
+            slot = port.slot(&connection), if permit.is_none() => match slot {
+                Some(slot) => permit = Some(slot),
                 None => return,
             },
             () = closing.cancelled() => {
@@ -275,7 +281,7 @@ async fn converse(stream: TcpStream, router: Router, closing: CancellationToken,
             }
         }
     };
-    drop(place);
+    drop(permit);
     if let Err(error) = ended {
         tracing::debug!(%error, "a peer connection ended");
     }

@@ -12,33 +12,33 @@ use parking_lot::Mutex;
 use tokio::sync::Notify;
 
 /// Most unauthenticated connections at the same time.
-const STRANGERS_MAX: usize = 256;
+const UNAUTHENTICATED_MAX: usize = 256;
 
 /// Time until the first request that is signed.
-const STRANGER_TIME: Duration = Duration::from_secs(5);
+const AUTH_TIME: Duration = Duration::from_secs(5);
 
 /// The unauthenticated connections of one port.
 #[derive(Clone, Debug, Default)]
-pub(crate) struct Strangers(Arc<Mutex<VecDeque<Arc<Standing>>>>);
+pub(crate) struct Unauthenticated(Arc<Mutex<VecDeque<Arc<Signals>>>>);
 
 /// State of a connection.
 #[derive(Debug, Default)]
-struct Standing {
+struct Signals {
     news: Notify,
     leave: Notify,
 }
 
 /// One connection. Dropping it frees its slot, if it still has one.
 #[derive(Debug)]
-pub(crate) struct Guest {
-    standing: Arc<Standing>,
-    strangers: Strangers,
+pub(crate) struct NewConnection {
+    signals: Arc<Signals>,
+    unauthenticated: Unauthenticated,
 }
 
-impl Guest {
+impl NewConnection {
     /// Marks the connection as authenticated.
     pub(crate) fn prove(&self) {
-        self.standing.news.notify_one();
+        self.signals.news.notify_one();
     }
 
     /// Waits until the connection is authenticated, which frees the slot. False if the time is up or another
@@ -46,37 +46,37 @@ impl Guest {
     pub(crate) async fn proven(&self) -> bool {
         let is_proven = tokio::select! {
             biased;
-            () = self.standing.news.notified() => true,
-            () = self.standing.leave.notified() => false,
-            () = tokio::time::sleep(STRANGER_TIME) => false,
+            () = self.signals.news.notified() => true,
+            () = self.signals.leave.notified() => false,
+            () = tokio::time::sleep(AUTH_TIME) => false,
         };
-        self.strangers.forget(&self.standing);
+        self.unauthenticated.forget(&self.signals);
         is_proven
     }
 }
 
-impl Drop for Guest {
+impl Drop for NewConnection {
     fn drop(&mut self) {
-        self.strangers.forget(&self.standing);
+        self.unauthenticated.forget(&self.signals);
     }
 }
 
-impl Strangers {
+impl Unauthenticated {
     /// Takes a slot for a new connection, if necessary that of the oldest.
-    pub(crate) fn admit(&self) -> Guest {
-        let standing = Arc::new(Standing::default());
+    pub(crate) fn admit(&self) -> NewConnection {
+        let signals = Arc::new(Signals::default());
         let mut all = self.0.lock();
-        if all.len() >= STRANGERS_MAX
+        if all.len() >= UNAUTHENTICATED_MAX
             && let Some(oldest) = all.pop_front()
         {
             oldest.leave.notify_one();
         }
-        all.push_back(standing.clone());
-        Guest { standing, strangers: self.clone() }
+        all.push_back(signals.clone());
+        NewConnection { signals, unauthenticated: self.clone() }
     }
 
-    fn forget(&self, standing: &Arc<Standing>) {
-        self.0.lock().retain(|other| !Arc::ptr_eq(other, standing));
+    fn forget(&self, signals: &Arc<Signals>) {
+        self.0.lock().retain(|other| !Arc::ptr_eq(other, signals));
     }
 }
 
@@ -88,26 +88,26 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn the_oldest_unauthenticated_connection_is_closed_for_a_new_one() {
-        let strangers = Strangers::default();
-        let all: Vec<Guest> = (0..STRANGERS_MAX).map(|_| strangers.admit()).collect();
+        let unauthenticated = Unauthenticated::default();
+        let all: Vec<NewConnection> = (0..UNAUTHENTICATED_MAX).map(|_| unauthenticated.admit()).collect();
         let mut oldest = std::pin::pin!(all[0].proven());
         let mut second = std::pin::pin!(all[1].proven());
         assert!(poll!(oldest.as_mut()).is_pending() && poll!(second.as_mut()).is_pending());
-        let newcomer = strangers.admit();
+        let newcomer = unauthenticated.admit();
         assert!(!oldest.await);
         assert!(poll!(second.as_mut()).is_pending());
         newcomer.prove();
         assert!(newcomer.proven().await);
-        assert_eq!(strangers.0.lock().len(), STRANGERS_MAX - 1);
+        assert_eq!(unauthenticated.0.lock().len(), UNAUTHENTICATED_MAX - 1);
         let begin = tokio::time::Instant::now();
         assert!(!second.await, "it never proved anything");
-        assert!(begin.elapsed() <= STRANGER_TIME);
+        assert!(begin.elapsed() <= AUTH_TIME);
     }
 
     #[test]
     fn a_connection_that_ends_by_itself_frees_its_slot() {
-        let strangers = Strangers::default();
-        drop(strangers.admit());
-        assert!(strangers.0.lock().is_empty());
+        let unauthenticated = Unauthenticated::default();
+        drop(unauthenticated.admit());
+        assert!(unauthenticated.0.lock().is_empty());
     }
 }

@@ -60,13 +60,13 @@ fn code(outcome: Result<Bytes, PeerError>) -> String {
     }
 }
 
-/// Sends bytes and reads until the other side closes or pauses after an answer.
+/// Sends bytes and reads until the other side closes or pauses after a response.
 async fn raw(target: &Target, request: &str) -> String {
     let mut stream = TcpStream::connect(&target.address).await.unwrap();
     stream.write_all(request.as_bytes()).await.unwrap();
-    let mut answer = vec![0; 4096];
-    let read = tokio::time::timeout(TIME, stream.read(&mut answer)).await.unwrap().unwrap();
-    String::from_utf8_lossy(&answer[..read]).into_owned()
+    let mut response = vec![0; 4096];
+    let read = tokio::time::timeout(TIME, stream.read(&mut response)).await.unwrap().unwrap();
+    String::from_utf8_lossy(&response[..read]).into_owned()
 }
 
 /// The head of a signed request to `/echo`, for a body of two bytes.
@@ -94,8 +94,8 @@ async fn a_body_over_the_limit_of_its_route_is_refused_before_the_sender_is_know
     let (server, target) = serve();
     let client = PeerClient::new(auth(1, SECRET));
     assert_eq!(code(post(&client, &target, "/echo", b"0123456789+").await), "too_large");
-    let stranger = "POST /echo HTTP/1.1\r\nhost: x\r\ncontent-length: 11\r\n\r\n";
-    assert!(raw(&target, stranger).await.starts_with("HTTP/1.1 413"));
+    let outsider = "POST /echo HTTP/1.1\r\nhost: x\r\ncontent-length: 11\r\n\r\n";
+    assert!(raw(&target, outsider).await.starts_with("HTTP/1.1 413"));
     let endless = "POST /echo HTTP/1.1\r\nhost: x\r\ntransfer-encoding: chunked\r\n\r\n";
     assert!(raw(&target, endless).await.starts_with("HTTP/1.1 413"));
     server.stop().await;
@@ -104,9 +104,9 @@ async fn a_body_over_the_limit_of_its_route_is_refused_before_the_sender_is_know
 #[tokio::test]
 async fn an_unauthenticated_request_is_refused_before_its_body_is_read() {
     let (server, target) = serve();
-    // The body never comes, and yet there is an answer.
-    let answer = raw(&target, "POST /echo HTTP/1.1\r\nhost: x\r\ncontent-length: 10\r\n\r\n").await;
-    assert!(answer.starts_with("HTTP/1.1 401") && answer.contains("unsigned"), "{answer}");
+    // The body never comes, and yet there is a response.
+    let response = raw(&target, "POST /echo HTTP/1.1\r\nhost: x\r\ncontent-length: 10\r\n\r\n").await;
+    assert!(response.starts_with("HTTP/1.1 401") && response.contains("unsigned"), "{response}");
     server.stop().await;
 }
 
@@ -123,8 +123,8 @@ async fn another_cluster_another_secret_and_another_node_are_different_errors() 
     server.stop().await;
 }
 
-/// Answers every request with `answer`, whoever asks.
-async fn stranger(answer: String) -> Target {
+/// Responds to every request with `response`, whoever asks.
+async fn outsider(response: String) -> Target {
     let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
     let address = listener.local_addr().unwrap().to_string();
     tokio::spawn(async move {
@@ -132,40 +132,40 @@ async fn stranger(answer: String) -> Target {
             let (mut stream, _) = listener.accept().await.unwrap();
             let mut head = [0; 4096];
             assert!(stream.read(&mut head).await.unwrap() > 0);
-            stream.write_all(answer.as_bytes()).await.unwrap();
+            stream.write_all(response.as_bytes()).await.unwrap();
         }
     });
     Target { address, node: Some(tag(2)) }
 }
 
 #[tokio::test]
-async fn answers_from_another_process_on_a_dead_peers_port_are_ignored() {
+async fn responses_from_another_process_on_a_dead_peers_port_are_ignored() {
     let client = PeerClient::new(auth(1, SECRET));
     for (status, body) in [("200 OK", r#""Success""#), ("410 Gone", r#"{"error":"removed","message":"go"}"#)]
     {
         let length = body.len();
-        let target = stranger(format!("HTTP/1.1 {status}\r\ncontent-length: {length}\r\n\r\n{body}")).await;
+        let target = outsider(format!("HTTP/1.1 {status}\r\ncontent-length: {length}\r\n\r\n{body}")).await;
         for node in [target.node, None] {
             let error = post(&client, &Target { node, ..target.clone() }, "/echo", b"").await.unwrap_err();
             assert!(matches!(error, PeerError::Unproven { .. }), "{error}");
-            assert!(error.code().is_none(), "a stranger's word decides nothing: {error}");
+            assert!(error.code().is_none(), "an unauthenticated response decides nothing: {error}");
         }
     }
 }
 
 #[tokio::test]
-async fn an_answer_recorded_from_a_peer_is_no_answer_to_the_next_request() {
+async fn a_response_recorded_from_a_peer_is_no_response_to_the_next_request() {
     let (server, target) = serve();
     let recorded = raw(&target, &format!("{}hi", signed("hi"))).await;
     assert!(recorded.contains("erlmcp-signature"), "{recorded}");
     server.stop().await;
     let client = PeerClient::new(auth(1, SECRET));
-    let error = post(&client, &stranger(recorded).await, "/echo", b"hi").await.unwrap_err();
+    let error = post(&client, &outsider(recorded).await, "/echo", b"hi").await.unwrap_err();
     assert!(matches!(error, PeerError::Unproven { .. }), "{error}");
 }
 
 #[tokio::test]
-async fn an_answer_with_an_altered_body_is_ignored() {
+async fn a_response_with_an_altered_body_is_ignored() {
     let (server, target) = serve();
     let proxy = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
     let between = Target { address: proxy.local_addr().unwrap().to_string(), ..target.clone() };
@@ -222,19 +222,19 @@ async fn invalid_data_is_refused_and_the_port_stays_open() {
     for junk in
         ["\0\0\0\0\r\n\r\n", "GET / HTTP/9.9\r\n\r\n", "POST /echo HTTP/1.1\r\ncontent-length: x\r\n\r\n"]
     {
-        let answer = raw(&target, junk).await;
-        assert!(answer.is_empty() || answer.starts_with("HTTP/1.1 4"), "{answer}");
+        let response = raw(&target, junk).await;
+        assert!(response.is_empty() || response.starts_with("HTTP/1.1 4"), "{response}");
     }
     let huge = format!("POST /echo HTTP/1.1\r\nx: {}\r\n\r\n", "y".repeat(64 * 1024));
-    let answer = raw(&target, &huge).await;
-    assert!(answer.is_empty() || answer.starts_with("HTTP/1.1 431"), "{answer}");
+    let response = raw(&target, &huge).await;
+    assert!(response.is_empty() || response.starts_with("HTTP/1.1 431"), "{response}");
     let client = PeerClient::new(auth(1, SECRET));
     assert_eq!(post(&client, &target, "/echo", b"").await.unwrap(), "[1,0]");
     server.stop().await;
 }
 
 #[tokio::test]
-async fn a_refused_connection_is_certain_failure_and_a_lost_answer_is_not() {
+async fn a_refused_connection_is_certain_failure_and_a_lost_response_is_not() {
     let client = PeerClient::new(auth(1, SECRET));
     let closed = TcpListener::bind("127.0.0.1:0").unwrap().local_addr().unwrap().to_string();
     let outcome = post(&client, &Target { address: closed, node: None }, "/echo", b"").await.unwrap_err();

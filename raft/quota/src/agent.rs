@@ -1,8 +1,8 @@
 //! The agent of a node: decides when to renew, how much to request and how much to return.
 //!
-//! It turns events into requests and orders. It uses a [`Lease`], which contains the rules that keep the
-//! limit. A poor choice here wastes connections or commits, but never breaks the limit. One request is on its
-//! way at a time. The agent never waits and reads no clock.
+//! It turns events into requests and actions. It uses a [`Lease`], which contains the rules that keep
+//! the limit. A poor choice here wastes connections or commits, but never breaks the limit. One request is on
+//! its way at a time. The agent never waits and reads no clock.
 
 use erlmcp_ledger::{Grant, Reason};
 
@@ -11,14 +11,14 @@ use crate::event::{Action, Event, Outlook, Readiness, Refusal, Request, Settings
 use crate::lease::{Lease, PARTING_MS, Permit, Phase, RequestId};
 
 /// The shortest and the longest time after which a request is given up, in milliseconds; the next one has the
-/// next number. A slow disk delays the commit, and only the answer to the latest request counts: so the node
-/// waits for up to a quarter of its lease.
-const ANSWER_MS: (u64, u64) = (1_000, ANSWER_MS_MAX);
+/// next number. A slow disk delays the commit, and only the response to the latest request counts: so the
+/// node waits for up to a quarter of its lease.
+const RESPONSE_MS: (u64, u64) = (1_000, RESPONSE_MS_MAX);
 
-/// The longest wait for the answer to a request, in milliseconds.
-pub const ANSWER_MS_MAX: u64 = 7_500;
+/// The longest wait for the response to a request, in milliseconds.
+pub const RESPONSE_MS_MAX: u64 = 7_500;
 
-/// Pause before the next request after one that was lost, in milliseconds.
+/// Backoff before the next request after one that was lost, in milliseconds.
 const LOST_MS: u64 = 250;
 
 /// The longest time between two renewals, in milliseconds.
@@ -32,7 +32,7 @@ pub const ASK_MAX: u32 = 5_000;
 const ASK_MIN: u32 = 250;
 
 /// Headroom, as the time in milliseconds for whose new clients slots are kept free: if much is free, and if
-/// little is free. Closed connections make room for new ones, so steady use needs little headroom.
+/// little is free. Closed connections free slots for new ones, so steady use needs little headroom.
 const HEADROOM_MS: (u64, u64) = (2_000, 200);
 
 /// The least headroom where the limit allows it.
@@ -44,17 +44,17 @@ const RELEASE_FACTOR: u32 = 4;
 /// See [`RELEASE_FACTOR`]; in milliseconds.
 const RELEASE_AFTER_MS: u64 = 5_000;
 
-/// First and longest pause after a renewal that requested more and got nothing, in milliseconds.
+/// First and longest backoff after a renewal that requested more and got nothing, in milliseconds.
 const RETRY_MS: (u64, u64) = (100, RENEWAL_MS_MAX);
 
-/// First and longest pause after an opening that was refused, in milliseconds.
+/// First and longest backoff after an opening that was refused, in milliseconds.
 const REOPEN_MS: (u64, u64) = (500, 5_000);
 
-/// Pause between two renewals that only give back while connections end, and between two changes of the
+/// Backoff between two renewals that only give back while connections end, and between two changes of the
 /// file, in milliseconds.
 const GIVE_BACK_MS: u64 = 250;
 
-/// The shortest time between two renewals that only move parts of budgets, in milliseconds.
+/// The shortest time between two renewals that only move shares of budgets, in milliseconds.
 const BUDGETS_MS: u64 = 200;
 
 /// The agent of one process.
@@ -67,7 +67,7 @@ pub struct Agent {
     is_stopping: bool,
     /// Since it is stopping, a renewal was answered: the group can be told what is given back.
     is_heard: bool,
-    /// A renewal of the open session was answered: it has a share, be it of 0.
+    /// A renewal of the open lease was answered: it has a share, be it of 0.
     has_share: bool,
     has_given_back: bool,
     /// Another process has taken the share over, though this one runs.
@@ -79,7 +79,7 @@ pub struct Agent {
     has_asked: bool,
     /// Free connections at the time of the last request for more.
     free_when_asked: u32,
-    /// The share as the last renewal or its answer left it.
+    /// The share as the last renewal or its response left it.
     granted: u32,
     ask_after_ms: u64,
     ask_pause_ms: u64,
@@ -96,7 +96,7 @@ impl Agent {
     #[must_use]
     pub fn new(settings: Settings) -> Self {
         Self {
-            lease: Lease::new(settings.identity, settings.kept),
+            lease: Lease::new(settings.holder, settings.guaranteed),
             ceiling: settings.ceiling,
             demand: Demand::default(),
             outlook: Outlook::default(),
@@ -174,7 +174,8 @@ impl Agent {
             Readiness::Draining
         } else if self.is_replaced {
             Readiness::Replaced
-        } else if has_lease && now_ms < self.lease.half_ms() || self.lease.in_use() < self.lease.kept() {
+        } else if has_lease && now_ms < self.lease.half_ms() || self.lease.in_use() < self.lease.guaranteed()
+        {
             Readiness::Ready
         } else if has_lease {
             Readiness::Unrenewed
@@ -187,7 +188,7 @@ impl Agent {
     pub fn handle(&mut self, now_ms: u64, event: Event, actions: &mut Vec<Action>) {
         self.lease.advance(now_ms);
         match event {
-            Event::Answer(id, answer) => self.answer(now_ms, id, &answer, actions),
+            Event::Response(id, response) => self.on_response(now_ms, id, &response, actions),
             Event::Lost(id) => {
                 if self.lease.outstanding().is_some_and(|sent| sent.id == id) {
                     self.lost_ms = Some(now_ms);
@@ -204,17 +205,17 @@ impl Agent {
         self.poll(now_ms, actions);
     }
 
-    fn answer(
+    fn on_response(
         &mut self,
         now_ms: u64,
         id: RequestId,
-        answer: &Result<Grant, Reason>,
+        response: &Result<Grant, Reason>,
         actions: &mut Vec<Action>,
     ) {
-        if !self.lease.answer(now_ms, id, answer) {
+        if !self.lease.on_response(now_ms, id, response) {
             return;
         }
-        match (id, answer) {
+        match (id, response) {
             (RequestId::Open { .. }, Ok(_)) => {
                 (self.has_share, self.is_replaced) = (false, false);
                 self.open_pause_ms = REOPEN_MS.0;
@@ -239,7 +240,7 @@ impl Agent {
                 }
             }
             (RequestId::Renew { .. }, Err(reason)) => {
-                self.is_replaced |= matches!(reason, Reason::StaleSession { session, .. } if *session > 0);
+                self.is_replaced |= matches!(reason, Reason::StaleLease { lease_id, .. } if *lease_id > 0);
             }
         }
     }
@@ -257,7 +258,7 @@ impl Agent {
         if outlook.free > self.free_when_asked {
             self.ask_after_ms = self.ask_after_ms.min(now_ms);
         }
-        self.lease.set_target(outlook.session, outlook.target);
+        self.lease.set_target(outlook.lease_id, outlook.target);
         self.outlook = outlook;
     }
 
@@ -271,10 +272,10 @@ impl Agent {
             self.lease.keep_nothing();
         }
         if now_ms >= self.save_ms()
-            && let Some(kept) = self.lease.save()
+            && let Some(guaranteed) = self.lease.save()
         {
             self.save_after_ms = now_ms + GIVE_BACK_MS;
-            actions.push(Action::Save(kept));
+            actions.push(Action::Save(guaranteed));
         }
         match self.lease.phase() {
             Phase::Closed => self.poll_closed(now_ms, actions),
@@ -286,7 +287,7 @@ impl Agent {
     /// When the file is to be changed; `u64::MAX` while it is right, or is being written. Without contact
     /// to the cluster it stays as it is: nothing can be given back.
     fn save_ms(&self) -> u64 {
-        let is_right = self.lease.on_disk() == self.lease.kept() || self.lease.saving().is_some();
+        let is_right = self.lease.on_disk() == self.lease.guaranteed() || self.lease.saving().is_some();
         let has_contact =
             self.has_share && self.lease.deadline_ms().is_some() && self.is_heard == self.is_stopping;
         if is_right || !has_contact { u64::MAX } else { self.save_after_ms }
@@ -301,7 +302,7 @@ impl Agent {
             return;
         }
         self.lost_ms = None;
-        if let Some(opening) = self.lease.open(now_ms, self.ceiling, self.outlook.is_reporting_kept) {
+        if let Some(opening) = self.lease.open(now_ms, self.ceiling, self.outlook.is_reporting_guarantee) {
             actions.push(Action::Send(Request::Open(opening)));
         }
     }
@@ -324,7 +325,7 @@ impl Agent {
             return;
         }
         let (keep, want) = self.amounts(now_ms, is_asking);
-        let is_reporting = self.outlook.is_reporting_kept;
+        let is_reporting = self.outlook.is_reporting_guarantee;
         self.lease.budgets_mut().choose(now_ms);
         if let Some(renewal) = self.lease.renew(now_ms, keep, want, self.ceiling, is_reporting) {
             (self.sent_ms, self.lost_ms) = (now_ms, None);
@@ -335,12 +336,12 @@ impl Agent {
         }
     }
 
-    /// When the request that has no answer yet is given up.
+    /// When the request that has no response yet is given up.
     fn given_up_ms(&self) -> Option<u64> {
-        let patience_ms = self.lease.lease_ms().map_or(ANSWER_MS.1, |lease| u64::from(lease) / 4);
+        let patience_ms = self.lease.lease_ms().map_or(RESPONSE_MS.1, |lease| u64::from(lease) / 4);
         let lost_ms = self.lost_ms.map_or(u64::MAX, |lost_ms| lost_ms + LOST_MS);
         let sent_ms = self.lease.outstanding()?.sent_ms;
-        Some(lost_ms.min(sent_ms + patience_ms.clamp(ANSWER_MS.0, ANSWER_MS.1)))
+        Some(lost_ms.min(sent_ms + patience_ms.clamp(RESPONSE_MS.0, RESPONSE_MS.1)))
     }
 
     /// Connections to keep, and those wanted in all.
@@ -361,7 +362,7 @@ impl Agent {
     fn gives_back(&self, now_ms: u64) -> bool {
         let is_release = self.large_since_ms.is_some_and(|since| now_ms >= since + RELEASE_AFTER_MS);
         // Its member can be removed as soon as the ledger knows that it keeps nothing.
-        let is_to_report = self.outlook.is_draining && self.outlook.kept > self.lease.on_disk();
+        let is_to_report = self.outlook.is_draining && self.outlook.guaranteed > self.lease.on_disk();
         is_to_report && now_ms >= self.sent_ms + GIVE_BACK_MS
             || is_release && self.lease.on_disk() < self.granted
             || now_ms >= self.give_back_ms()
@@ -378,7 +379,7 @@ impl Agent {
         }
     }
 
-    /// When to look whether parts of budgets should move.
+    /// When to look whether shares of budgets should move.
     fn budgets_ms(&self) -> u64 {
         self.lease.budgets().look_ms().max(self.sent_ms + BUDGETS_MS)
     }
@@ -401,7 +402,7 @@ impl Agent {
     /// Connections to hold whatever their use. A drained member holds what it uses, so that its clients can
     /// reconnect.
     fn least(&self) -> u32 {
-        if self.is_draining() { 0 } else { self.fair().max(self.lease.kept()) }
+        if self.is_draining() { 0 } else { self.fair().max(self.lease.guaranteed()) }
     }
 
     fn fair(&self) -> u32 {
@@ -428,8 +429,8 @@ impl Agent {
 
     /// Connections above which the share is too large for its use.
     fn too_large(&self) -> u32 {
-        let kept_free = RELEASE_FACTOR.saturating_mul(self.headroom());
-        self.lease.in_use().saturating_add(kept_free).max(self.least())
+        let guaranteed_free = RELEASE_FACTOR.saturating_mul(self.headroom());
+        self.lease.in_use().saturating_add(guaranteed_free).max(self.least())
     }
 
     /// The next time at which [`Agent::poll`] has work, unless an event happens earlier.

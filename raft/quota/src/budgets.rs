@@ -1,21 +1,21 @@
-//! Budgets on one node: what its parts of them let through, and how much of each it needs.
+//! Budgets on one node: what its shares of them let through, and how much of each it needs.
 //!
-//! Each budget has a bucket of messages. It fills by the node's part of the rate, up to its part of the
-//! burst, and each message takes one out. A bucket begins empty, and a larger part puts nothing into it:
-//! otherwise all nodes together would exceed the budget whenever parts move. As with connections, a part
-//! becomes smaller before the request that says so is sent, and larger with the answer.
+//! Each budget has a bucket of messages. It fills by the node's share of the rate, up to its share of the
+//! burst, and each message takes one out. A bucket begins empty, and a larger share puts nothing into it:
+//! otherwise all nodes together would exceed the budget whenever shares move. As with connections, a share
+//! becomes smaller before the request that says so is sent, and larger with the response.
 
 use std::collections::BTreeMap;
 
-use erlmcp_ledger::{Budget, BudgetPart, CLUSTER_BUDGET, Division, Portion, Tenant, WHOLE};
+use erlmcp_ledger::{Budget, BudgetName, BudgetShare, CLUSTER_BUDGET, Division, Fraction, WHOLE};
 
 /// One message in a bucket: small enough a unit for one message a day.
 const MESSAGE: u128 = 1_000_000_000_000_000;
 
-/// Time between two looks at whether parts should move, while there are messages; in milliseconds.
+/// Time between two looks at whether shares should move, while there are messages; in milliseconds.
 const LOOK_MS: u64 = 100;
 
-/// A part is moved between two renewals only if it changes by more than this.
+/// A share is moved between two renewals only if it changes by more than this.
 const GRAIN: u32 = WHOLE / 20;
 
 /// The shortest and the longest time over which the demand is measured, in milliseconds.
@@ -24,7 +24,7 @@ const DEMAND_MS: (u64, u64) = (500, 60_000);
 /// Time over which used messages are counted, in milliseconds.
 const USED_MS: u64 = 10_000;
 
-/// Time after which a client should try again if the node has no part yet, in milliseconds.
+/// Time after which a client should try again if the node has no share yet, in milliseconds.
 const NO_PART_MS: u64 = 1_000;
 
 /// Every budget of the cluster, as far as this node uses it.
@@ -32,8 +32,8 @@ const NO_PART_MS: u64 = 1_000;
 pub struct Budgets {
     /// The ledger was read since the start.
     is_known: bool,
-    by_name: BTreeMap<Tenant, Spending>,
-    /// When to look next at whether parts should move; `u64::MAX` is not before the next message.
+    by_name: BTreeMap<BudgetName, Spending>,
+    /// When to look next at whether shares should move; `u64::MAX` is not before the next message.
     look_ms: u64,
 }
 
@@ -41,9 +41,9 @@ pub struct Budgets {
 #[derive(Debug, Clone, PartialEq, Eq, Hash)]
 struct Spending {
     division: Division,
-    part: BudgetPart,
-    /// Portion that the next renewal keeps of it.
-    keep: Portion,
+    budget_share: BudgetShare,
+    /// Fraction that the next renewal keeps of it.
+    keep: Fraction,
     /// Content of the bucket at `filled_ms`, what a millisecond adds to it, and the most that it holds, in
     /// the unit of [`MESSAGE`].
     content: u128,
@@ -63,7 +63,7 @@ impl Budgets {
     }
 
     /// Takes over the budgets of the ledger.
-    pub fn follow(&mut self, now_ms: u64, divisions: BTreeMap<Tenant, Division>) {
+    pub fn follow(&mut self, now_ms: u64, divisions: BTreeMap<BudgetName, Division>) {
         self.is_known = true;
         self.by_name.retain(|name, _| divisions.contains_key(name));
         for (name, division) in divisions {
@@ -80,7 +80,7 @@ impl Budgets {
                     let mut spending = Spending::new(now_ms, division);
                     if name.as_str() == CLUSTER_BUDGET {
                         // A node that starts without contact to the cluster must serve its clients.
-                        spending.part.held = spending.division.part(0);
+                        spending.budget_share.held = spending.division.budget_share(0);
                         spending.resize();
                     }
                     self.by_name.insert(name, spending);
@@ -100,54 +100,54 @@ impl Budgets {
         spending.take(now_ms)
     }
 
-    /// Chooses what the next renewal keeps of each part, and what it asks for.
+    /// Chooses what the next renewal keeps of each share, and what it asks for.
     pub(crate) fn choose(&mut self, now_ms: u64) {
         for spending in self.by_name.values_mut() {
             let want = spending.want(now_ms);
-            (spending.keep, spending.part.want) = (spending.division.part(want), want);
+            (spending.keep, spending.budget_share.want) = (spending.division.budget_share(want), want);
         }
         self.plan_look(now_ms);
     }
 
     /// Sets that choice for one budget; `want` is in millionths of its rate.
-    pub fn set_wish(&mut self, name: &str, keep: Portion, want: u32) {
+    pub fn set_wish(&mut self, name: &str, keep: Fraction, want: u32) {
         if let Some(spending) = self.by_name.get_mut(name) {
-            (spending.keep, spending.part.want) = (keep, want);
+            (spending.keep, spending.budget_share.want) = (keep, want);
         }
     }
 
-    /// Lowers each part to what is to be kept; the parts for a renewal.
-    pub(crate) fn renew(&mut self, now_ms: u64) -> BTreeMap<Tenant, BudgetPart> {
+    /// Lowers each share to what is to be kept; the shares for a renewal.
+    pub(crate) fn renew(&mut self, now_ms: u64) -> BTreeMap<BudgetName, BudgetShare> {
         let renewed = self.by_name.iter_mut().map(|(name, spending)| (name.clone(), spending.renew(now_ms)));
         renewed.collect()
     }
 
-    /// Takes over the parts that were granted.
-    pub(crate) fn grant(&mut self, now_ms: u64, granted: &BTreeMap<Tenant, BudgetPart>) {
+    /// Takes over the shares that were granted.
+    pub(crate) fn grant(&mut self, now_ms: u64, granted: &BTreeMap<BudgetName, BudgetShare>) {
         for (name, spending) in &mut self.by_name {
-            let BudgetPart { held, kept, .. } = granted.get(name).copied().unwrap_or_default();
-            spending.change(now_ms, held, kept);
+            let BudgetShare { held, guaranteed, .. } = granted.get(name).copied().unwrap_or_default();
+            spending.change(now_ms, held, guaranteed);
         }
     }
 
     /// The lease has ended at `end_ms`: what was kept is left.
     pub(crate) fn fall(&mut self, end_ms: u64) {
         for spending in self.by_name.values_mut() {
-            spending.change(end_ms, spending.part.kept, spending.part.kept);
+            spending.change(end_ms, spending.budget_share.guaranteed, spending.budget_share.guaranteed);
         }
     }
 
     /// Keeps nothing beyond the lease.
     pub(crate) fn keep_nothing(&mut self) {
         for spending in self.by_name.values_mut() {
-            spending.part.kept = Portion::default();
+            spending.budget_share.guaranteed = Fraction::default();
         }
     }
 
-    /// The parts are another process's now.
+    /// The shares are another process's now.
     pub(crate) fn end(&mut self) {
         for spending in self.by_name.values_mut() {
-            spending.part = BudgetPart::default();
+            spending.budget_share = BudgetShare::default();
             spending.resize();
         }
         self.look_ms = u64::MAX;
@@ -174,10 +174,10 @@ impl Budgets {
         self.look_ms = if is_busy { now_ms + LOOK_MS } else { u64::MAX };
     }
 
-    /// The part that this node has of a budget, and its use.
+    /// The share that this node has of a budget, and its use.
     #[must_use]
-    pub fn part(&self, name: &str) -> Option<BudgetPart> {
-        self.by_name.get(name).map(|spending| spending.part)
+    pub fn budget_share(&self, name: &str) -> Option<BudgetShare> {
+        self.by_name.get(name).map(|spending| spending.budget_share)
     }
 }
 
@@ -187,8 +187,8 @@ impl Spending {
             asked: Recent::new(demand_ms(&division.budget)),
             used: Recent::new(USED_MS),
             division,
-            part: BudgetPart::default(),
-            keep: Portion::default(),
+            budget_share: BudgetShare::default(),
+            keep: Fraction::default(),
             content: 0,
             speed: 0,
             most: 0,
@@ -196,7 +196,7 @@ impl Spending {
         }
     }
 
-    /// Messages in a millisecond with this portion of the rate, in the unit of [`MESSAGE`].
+    /// Messages in a millisecond with this fraction of the rate, in the unit of [`MESSAGE`].
     fn speed_of(&self, rate: u32) -> u128 {
         let budget = &self.division.budget;
         // MESSAGE / WHOLE / 1000 ms
@@ -210,17 +210,17 @@ impl Spending {
         self.content = (self.content + u128::from(passed_ms) * self.speed).min(self.most);
     }
 
-    /// Fits the bucket to the part, and takes out what it holds no more.
+    /// Fits the bucket to the share, and takes out what it holds no more.
     fn resize(&mut self) {
-        let burst = u128::from(self.division.budget.burst) * u128::from(self.part.held.burst);
+        let burst = u128::from(self.division.budget.burst) * u128::from(self.budget_share.held.burst);
         self.most = burst / u128::from(WHOLE) * MESSAGE;
-        self.speed = self.speed_of(self.part.held.rate);
+        self.speed = self.speed_of(self.budget_share.held.rate);
         self.content = self.content.min(self.most);
     }
 
-    fn change(&mut self, now_ms: u64, held: Portion, kept: Portion) {
+    fn change(&mut self, now_ms: u64, held: Fraction, guaranteed: Fraction) {
         self.fill(now_ms);
-        (self.part.held, self.part.kept) = (held, kept);
+        (self.budget_share.held, self.budget_share.guaranteed) = (held, guaranteed);
         self.resize();
     }
 
@@ -232,10 +232,14 @@ impl Spending {
             self.used.count(now_ms);
             return Ok(());
         }
-        // The part may grow before that.
-        let rate = self.part.held.rate.max(self.division.part(self.want(now_ms)).rate);
+        // The share may grow before that.
+        let rate = self.budget_share.held.rate.max(self.division.budget_share(self.want(now_ms)).rate);
         let wait_ms = (MESSAGE - self.content).div_ceil(self.speed_of(rate).max(1));
-        Err(if self.part.held.rate == 0 { NO_PART_MS } else { u64::try_from(wait_ms).unwrap_or(u64::MAX) })
+        Err(if self.budget_share.held.rate == 0 {
+            NO_PART_MS
+        } else {
+            u64::try_from(wait_ms).unwrap_or(u64::MAX)
+        })
     }
 
     /// The rate that clients ask for and a quarter more, in millionths of the budget's.
@@ -246,20 +250,20 @@ impl Spending {
         u32::try_from(asked * 5 / 4 / all.max(1)).unwrap_or(WHOLE).min(WHOLE)
     }
 
-    fn renew(&mut self, now_ms: u64) -> BudgetPart {
-        let held = self.part.held.with(self.keep, u32::min);
-        let kept = self.part.kept.with(held, u32::min);
-        self.change(now_ms, held, kept);
-        self.part.used = u32::try_from(self.used.sum(now_ms)).unwrap_or(u32::MAX);
-        self.part
+    fn renew(&mut self, now_ms: u64) -> BudgetShare {
+        let held = self.budget_share.held.with(self.keep, u32::min);
+        let guaranteed = self.budget_share.guaranteed.with(held, u32::min);
+        self.change(now_ms, held, guaranteed);
+        self.budget_share.used = u32::try_from(self.used.sum(now_ms)).unwrap_or(u32::MAX);
+        self.budget_share
     }
 
     fn is_due(&self, now_ms: u64) -> bool {
-        let (held, want) = (self.part.held.rate, self.want(now_ms));
+        let (held, want) = (self.budget_share.held.rate, self.want(now_ms));
         let is_more = |one: u32, other: u32| one > other.saturating_add(GRAIN);
-        let target = self.division.part(want).rate;
+        let target = self.division.budget_share(want).rate;
         let is_free = is_more(self.division.left.rate.min(target), held);
-        let is_lacking = is_more(want, held) && (is_free || is_more(want, self.part.want));
+        let is_lacking = is_more(want, held) && (is_free || is_more(want, self.budget_share.want));
         let is_lacked = self.division.lack > GRAIN && is_more(held, target);
         is_lacking || is_lacked || held == 0 && self.division.left.rate > 0
     }

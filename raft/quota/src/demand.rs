@@ -68,7 +68,7 @@ mod tests {
             }
         }
         let headroom = demand.headroom(2_000, 5, 2_500);
-        assert!((195..=205).contains(&headroom), "{headroom} for 100 a second");
+        assert!((195..=205).contains(&headroom), "{headroom} for 100 per second");
         assert_eq!(demand.headroom(2_000, 5, 30), 30);
         demand.advance(11_600);
         let later = demand.headroom(2_000, 5, 2_500);

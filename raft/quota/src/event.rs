@@ -4,18 +4,20 @@
 
 use std::collections::BTreeMap;
 
-use erlmcp_ledger::{Division, Grant, KEPT_VERSION, Ledger, Opening, Reason, Renewal, SessionId, Tenant};
+use erlmcp_ledger::{
+    BudgetName, Division, GUARANTEE_VERSION, Grant, LeaseId, Ledger, Opening, Reason, Renewal,
+};
 
-use crate::lease::{Identity, RequestId};
+use crate::lease::{LeaseHolder, RequestId};
 
 /// Facts that a node has at its start.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
 pub struct Settings {
     /// The process and its member.
-    pub identity: Identity,
+    pub holder: LeaseHolder,
     /// Connections that the process before kept, by the file in the data directory, which this process has
     /// locked.
-    pub kept: u32,
+    pub guaranteed: u32,
     /// The most connections that the node can ever serve.
     pub ceiling: u32,
 }
@@ -23,12 +25,12 @@ pub struct Settings {
 /// The cluster as the newest view of the ledger shows it to one node.
 #[derive(Debug, Clone, PartialEq, Eq, Hash, Default)]
 pub struct Outlook {
-    /// Session of the node's share; 0 if it has none.
-    pub session: SessionId,
+    /// Lease of the node's share; 0 if it has none.
+    pub lease_id: LeaseId,
     /// Target of that share.
     pub target: Option<u32>,
     /// Connections of it that the node keeps without a lease.
-    pub kept: u32,
+    pub guaranteed: u32,
     /// The cluster's limit.
     pub limit: u32,
     /// Connections that are not granted to any node.
@@ -40,22 +42,22 @@ pub struct Outlook {
     /// Whether the member is to hand over its work.
     pub is_draining: bool,
     /// Whether every member reads the commands that report what a node keeps.
-    pub is_reporting_kept: bool,
+    pub is_reporting_guarantee: bool,
     /// The cluster's budgets, as far as this node is concerned.
-    pub budgets: BTreeMap<Tenant, Division>,
+    pub budgets: BTreeMap<BudgetName, Division>,
 }
 
 impl Outlook {
     /// The outlook of the process `me`. It has no share if the member is another incarnation of its node.
     #[must_use]
-    pub fn of(ledger: &Ledger, me: &Identity) -> Self {
+    pub fn of(ledger: &Ledger, me: &LeaseHolder) -> Self {
         let member = ledger.members().get(&me.node).filter(|member| member.incarnation == me.incarnation);
         let share = ledger.shares().get(&me.node).filter(|share| !share.orphan && member.is_some());
         let members = u32::try_from(ledger.members().len()).unwrap_or(u32::MAX);
         Self {
-            session: share.map_or(0, |share| share.session),
+            lease_id: share.map_or(0, |share| share.lease_id),
             target: share.and_then(|share| share.target),
-            kept: share.map_or(0, |share| share.kept),
+            guaranteed: share.map_or(0, |share| share.guaranteed),
             limit: ledger.limits().connections,
             free: ledger.free(),
             others_wait: ledger
@@ -64,7 +66,7 @@ impl Outlook {
                 .any(|(node, share)| *node != me.node && ledger.unmet(*node, share) > 0),
             nodes: members.max(me.nodes_expected).max(1),
             is_draining: member.is_some_and(|member| member.draining),
-            is_reporting_kept: ledger.reads() >= KEPT_VERSION,
+            is_reporting_guarantee: ledger.reads() >= GUARANTEE_VERSION,
             budgets: ledger
                 .budgets()
                 .into_keys()
@@ -78,8 +80,8 @@ impl Outlook {
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Event {
     /// A request was answered.
-    Answer(RequestId, Result<Grant, Reason>),
-    /// A request was lost: it has no answer, or none that arrives.
+    Response(RequestId, Result<Grant, Reason>),
+    /// A request was lost: it has no response, or none that arrives.
     Lost(RequestId),
     /// The file holds what was to be saved.
     Saved,
@@ -94,19 +96,19 @@ pub enum Event {
 /// A request to the leader.
 #[derive(Debug, Clone, PartialEq, Eq, Hash)]
 pub enum Request {
-    /// Opens a session.
+    /// Opens a lease.
     Open(Opening),
     /// Renews it.
     Renew(Renewal),
 }
 
 impl Request {
-    /// Name that its answer must bear.
+    /// Name that its response must bear.
     #[must_use]
     pub fn id(&self) -> RequestId {
         match self {
             Self::Open(opening) => RequestId::Open { attempt: opening.attempt },
-            Self::Renew(renewal) => RequestId::Renew { session: renewal.session, seq: renewal.seq },
+            Self::Renew(renewal) => RequestId::Renew { lease_id: renewal.lease_id, seq: renewal.seq },
         }
     }
 }

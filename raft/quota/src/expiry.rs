@@ -7,7 +7,7 @@
 
 use std::collections::BTreeMap;
 
-use erlmcp_ledger::{Command, Ledger, Limits, NodeId, SessionId, Share};
+use erlmcp_ledger::{Command, LeaseId, Ledger, Limits, NodeId, Share};
 
 /// Parts in one, for drifts in parts per million.
 const MILLION: u64 = 1_000_000;
@@ -19,14 +19,14 @@ pub struct Notes(BTreeMap<NodeId, Note>);
 /// The last renewal of a share, and this process's time when it was applied.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
 struct Note {
-    session: SessionId,
+    lease_id: LeaseId,
     renewed_at: u64,
     noted_ms: u64,
 }
 
 impl Note {
     fn is_of(&self, share: &Share) -> bool {
-        self.session == share.session && self.renewed_at == share.renewed_at
+        self.lease_id == share.lease_id && self.renewed_at == share.renewed_at
     }
 }
 
@@ -46,7 +46,7 @@ impl Notes {
         let shares = ledger.shares();
         for (node, share) in shares {
             if !self.0.get(node).is_some_and(|note| note.is_of(share)) {
-                let note = Note { session: share.session, renewed_at: share.renewed_at, noted_ms: now_ms };
+                let note = Note { lease_id: share.lease_id, renewed_at: share.renewed_at, noted_ms: now_ms };
                 self.0.insert(*node, note);
             }
         }
@@ -87,7 +87,7 @@ pub fn due(ledger: &Ledger, notes: &Notes, now_ms: u64) -> Vec<Command> {
     let ended = ends(ledger, notes).filter(|(_, _, end_ms)| *end_ms <= now_ms);
     let expire = |(node, note, _): (NodeId, Note, u64)| Command::Expire {
         node,
-        session: note.session,
+        lease_id: note.lease_id,
         renewed_at: note.renewed_at,
     };
     ended.map(expire).collect()

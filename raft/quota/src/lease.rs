@@ -10,7 +10,7 @@
 use std::collections::BTreeMap;
 
 use erlmcp_ledger::{
-    Amount, Grant, Incarnation, Instance, Kept, NodeId, Opening, Reason, Renewal, SessionId,
+    Amount, Grant, Guarantee, Incarnation, Instance, LeaseId, NodeId, Opening, Reason, Renewal,
 };
 
 use crate::budgets::Budgets;
@@ -25,7 +25,7 @@ pub const PARTING_MS: u64 = 250;
 
 /// The process and the member that it belongs to.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
-pub struct Identity {
+pub struct LeaseHolder {
     /// The node.
     pub node: NodeId,
     /// Incarnation of its member.
@@ -38,7 +38,7 @@ pub struct Identity {
     pub nodes_expected: u32,
 }
 
-/// State of a node's session.
+/// State of a node's lease.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
 pub enum Phase {
     /// None: one may be opened. Until then the process serves what the one before kept.
@@ -46,11 +46,11 @@ pub enum Phase {
     /// Opened: it is renewed, with or without a valid lease.
     Live,
     /// The cluster has given the share to another process. All connections must be closed before another
-    /// session is opened.
+    /// lease is opened.
     Ended,
 }
 
-/// Name of a request, which its answer bears.
+/// Name of a request, which its response bears.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub enum RequestId {
     /// Attempt of this process at opening.
@@ -60,14 +60,14 @@ pub enum RequestId {
     },
     /// A renewal.
     Renew {
-        /// Its session.
-        session: SessionId,
+        /// Its lease.
+        lease_id: LeaseId,
         /// From 1.
         seq: u32,
     },
 }
 
-/// The request sent last, while its answer may count.
+/// The request sent last, while its response may count.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
 pub struct Outstanding {
     /// Its name.
@@ -99,15 +99,15 @@ impl Permit {
 /// A node's hold on its share. Times are in milliseconds of this node's clock, which counts suspend.
 #[derive(Debug, Clone, PartialEq, Eq, Hash)]
 pub struct Lease {
-    identity: Identity,
+    holder: LeaseHolder,
     phase: Phase,
     attempt: u32,
-    session: SessionId,
+    lease_id: LeaseId,
     seq: u32,
     /// Connections that may be open.
     cap: u32,
     /// Connections that may stay open when the lease ends. Without a lease it equals `cap`.
-    kept: u32,
+    guaranteed: u32,
     /// The most that the file may tell the next process.
     on_disk: u32,
     /// Value that is being written to the file.
@@ -131,18 +131,18 @@ pub struct Lease {
 
 impl Lease {
     /// A process that has just started and has the lock of its data directory. By the file there the process
-    /// before kept `kept` connections: this one may serve as many at once.
+    /// before kept `guaranteed` connections: this one may serve as many at once.
     #[must_use]
-    pub fn new(identity: Identity, kept: u32) -> Self {
+    pub fn new(holder: LeaseHolder, guaranteed: u32) -> Self {
         Self {
-            identity,
+            holder,
             phase: Phase::Closed,
             attempt: 0,
-            session: 0,
+            lease_id: 0,
             seq: 0,
-            cap: kept,
-            kept,
-            on_disk: kept,
+            cap: guaranteed,
+            guaranteed,
+            on_disk: guaranteed,
             saving: None,
             turn: 0,
             in_use: 0,
@@ -157,16 +157,16 @@ impl Lease {
         }
     }
 
-    /// State of the session.
+    /// State of the lease.
     #[must_use]
     pub fn phase(&self) -> Phase {
         self.phase
     }
 
-    /// The session; 0 before the first.
+    /// The lease; 0 before the first.
     #[must_use]
-    pub fn session(&self) -> SessionId {
-        self.session
+    pub fn lease_id(&self) -> LeaseId {
+        self.lease_id
     }
 
     /// Number of the renewal sent last.
@@ -183,8 +183,8 @@ impl Lease {
 
     /// Connections that may stay open when the lease ends.
     #[must_use]
-    pub fn kept(&self) -> u32 {
-        self.kept
+    pub fn guaranteed(&self) -> u32 {
+        self.guaranteed
     }
 
     /// The most that the file may tell the next process.
@@ -241,7 +241,7 @@ impl Lease {
         if self.is_draining { Some(0) } else { self.target }
     }
 
-    /// The request sent last, while its answer may count.
+    /// The request sent last, while its response may count.
     #[must_use]
     pub fn outstanding(&self) -> Option<Outstanding> {
         self.outstanding
@@ -257,7 +257,7 @@ impl Lease {
         };
         self.deadline_ms = None;
         self.budgets.fall(deadline_ms - PARTING_MS);
-        self.cap = self.kept;
+        self.cap = self.guaranteed;
         self.fit(deadline_ms);
         true
     }
@@ -275,7 +275,7 @@ impl Lease {
     /// The cluster has given the share to another process.
     fn end(&mut self) {
         self.phase = Phase::Ended;
-        (self.cap, self.kept) = (0, 0);
+        (self.cap, self.guaranteed) = (0, 0);
         self.budgets.end();
         self.fit(0);
         self.parting_ms = 0;
@@ -285,21 +285,21 @@ impl Lease {
         self.settle();
     }
 
-    /// An ended session is closed once none of its connections is open.
+    /// An ended lease is closed once none of its connections is open.
     fn settle(&mut self) {
         if self.phase == Phase::Ended && self.in_use() == 0 {
             self.phase = Phase::Closed;
         }
     }
 
-    /// The kept part as a request reports it: never less than the file may tell the next process. Where
-    /// something is kept, every member has read such reports before.
-    fn reported(&self, is_reporting: bool) -> Option<Kept> {
-        let connections = self.kept.max(self.on_disk);
-        (is_reporting || connections > 0).then_some(Kept { start: self.identity.start, connections })
+    /// The guaranteed share as a request reports it: never less than the file may tell the next process.
+    /// Where something is kept, every member has read such reports before.
+    fn reported(&self, is_reporting: bool) -> Option<Guarantee> {
+        let connections = self.guaranteed.max(self.on_disk);
+        (is_reporting || connections > 0).then_some(Guarantee { start: self.holder.start, connections })
     }
 
-    /// Begins or repeats the opening of a session; `None` unless none is open. `is_reporting`: every member
+    /// Begins or repeats the opening of a lease; `None` unless none is open. `is_reporting`: every member
     /// reads what nodes keep.
     pub fn open(&mut self, now_ms: u64, ceiling: u32, is_reporting: bool) -> Option<Opening> {
         if self.phase != Phase::Closed {
@@ -308,14 +308,14 @@ impl Lease {
         self.attempt += 1;
         let id = RequestId::Open { attempt: self.attempt };
         self.outstanding = Some(Outstanding { id, sent_ms: now_ms });
-        let Identity { node, incarnation, instance, nodes_expected, .. } = self.identity;
+        let LeaseHolder { node, incarnation, instance, nodes_expected, .. } = self.holder;
         Some(Opening {
             node,
             incarnation,
             instance,
             attempt: self.attempt,
-            previous_session: None,
-            kept: self.reported(is_reporting),
+            previous_lease_id: None,
+            guaranteed: self.reported(is_reporting),
             ceiling,
             nodes_expected,
         })
@@ -324,11 +324,11 @@ impl Lease {
     /// Begins to write to the file what is kept; `None` while another value is being written, or if the file
     /// has it. The caller writes it durably, then calls [`Lease::saved`].
     pub fn save(&mut self) -> Option<u32> {
-        if self.saving.is_some() || self.on_disk == self.kept {
+        if self.saving.is_some() || self.on_disk == self.guaranteed {
             return None;
         }
-        self.saving = Some(self.kept);
-        self.on_disk = self.on_disk.max(self.kept);
+        self.saving = Some(self.guaranteed);
+        self.on_disk = self.on_disk.max(self.guaranteed);
         self.saving
     }
 
@@ -340,7 +340,7 @@ impl Lease {
     }
 
     /// Takes the next number for a renewal that holds `keep` connections, but at least those that are open,
-    /// and requests `want` in total. Until the answer, no more than that is admitted. `None` unless a session
+    /// and requests `want` in total. Until the response, no more than that is admitted. `None` unless a lease
     /// is open. `is_reporting`: as for [`Lease::open`].
     pub fn renew(
         &mut self,
@@ -358,18 +358,18 @@ impl Lease {
         self.lower(keep);
         self.seq += 1;
         if !is_reporting {
-            // Members of an older release know no parts of budgets.
+            // Members of an older release know no shares of budgets.
             self.budgets.end();
         }
         let budgets = if is_reporting { self.budgets.renew(now_ms) } else { BTreeMap::new() };
-        let id = RequestId::Renew { session: self.session, seq: self.seq };
+        let id = RequestId::Renew { lease_id: self.lease_id, seq: self.seq };
         self.outstanding = Some(Outstanding { id, sent_ms: now_ms });
         Some(Renewal {
-            node: self.identity.node,
-            session: self.session,
+            node: self.holder.node,
+            lease_id: self.lease_id,
             seq: self.seq,
             held: Amount::of_connections(self.held()),
-            kept: self.reported(is_reporting),
+            guaranteed: self.reported(is_reporting),
             in_use: Amount::of_connections(self.in_use),
             want: Amount::of_connections(want),
             budgets,
@@ -387,13 +387,13 @@ impl Lease {
     /// Lowers the cap to `keep`, or to the open connections if these are more.
     pub fn lower(&mut self, keep: u32) {
         self.cap = self.cap.min(keep.max(self.in_use()));
-        self.kept = self.kept.min(self.cap);
+        self.guaranteed = self.guaranteed.min(self.cap);
     }
 
-    /// Takes an answer. True if it counted: the answer to the request sent last, once, in time.
-    pub fn answer(&mut self, now_ms: u64, id: RequestId, answer: &Result<Grant, Reason>) -> bool {
+    /// Takes a response. True if it counted: the response to the request sent last, once, in time.
+    pub fn on_response(&mut self, now_ms: u64, id: RequestId, response: &Result<Grant, Reason>) -> bool {
         self.advance(now_ms);
-        match answer {
+        match response {
             Ok(grant) => self.accept(now_ms, id, grant),
             Err(reason) => self.refuse(id, reason),
         }
@@ -410,12 +410,12 @@ impl Lease {
         }
         if let RequestId::Open { .. } = id {
             self.phase = Phase::Live;
-            self.session = grant.session;
+            self.lease_id = grant.lease_id;
             self.seq = 0;
         } else {
             self.budgets.grant(now_ms, &grant.budgets);
         }
-        (self.cap, self.kept) = (grant.share.connections, grant.kept);
+        (self.cap, self.guaranteed) = (grant.share.connections, grant.guaranteed);
         self.outstanding = None;
         self.deadline_ms = Some(deadline_ms);
         self.lease_ms = grant.lease_ms;
@@ -428,11 +428,11 @@ impl Lease {
     fn refuse(&mut self, id: RequestId, reason: &Reason) -> bool {
         let is_over = matches!(
             reason,
-            Reason::StaleSession { .. } | Reason::NotAMember { .. } | Reason::OtherIncarnation { .. }
+            Reason::StaleLease { .. } | Reason::NotAMember { .. } | Reason::OtherIncarnation { .. }
         );
         match id {
-            // True of the session for ever, whichever of its renewals it answers.
-            RequestId::Renew { session, .. } if is_over && session == self.session => {
+            // True of the lease for ever, whichever of its renewals it responds to.
+            RequestId::Renew { lease_id, .. } if is_over && lease_id == self.lease_id => {
                 let was_live = self.phase == Phase::Live;
                 if was_live {
                     self.end();
@@ -449,9 +449,9 @@ impl Lease {
         }
     }
 
-    /// Sets or takes back the target, if it is of this session.
-    pub fn set_target(&mut self, session: SessionId, target: Option<u32>) {
-        if session == self.session && self.phase == Phase::Live {
+    /// Sets or takes back the target, if it is of this lease.
+    pub fn set_target(&mut self, lease_id: LeaseId, target: Option<u32>) {
+        if lease_id == self.lease_id && self.phase == Phase::Live {
             self.target = target;
             self.follow_target();
         }
@@ -473,7 +473,7 @@ impl Lease {
     /// Keeps nothing beyond the lease, if there is one: the member is drained, and may be removed.
     pub fn keep_nothing(&mut self) {
         if self.deadline_ms.is_some() {
-            self.kept = 0;
+            self.guaranteed = 0;
             self.budgets.keep_nothing();
         }
     }
@@ -504,7 +504,7 @@ impl Lease {
     /// Connections that may be open for clients that come at `now_ms`.
     fn room(&self, now_ms: u64) -> u32 {
         let is_ending = |end_ms| now_ms.saturating_add(LAST_ADMISSION_MS) >= end_ms;
-        if self.deadline_ms.is_some_and(is_ending) { self.kept } else { self.cap }
+        if self.deadline_ms.is_some_and(is_ending) { self.guaranteed } else { self.cap }
     }
 
     /// Whether a connection may be admitted now.
@@ -530,7 +530,7 @@ impl Lease {
     }
 
     /// Whether the connection of `permit` may be served on. To be asked when its turn has ended, or its time:
-    /// it gets a place in this turn if there is one.
+    /// it gets a slot in this turn if there is one.
     pub fn stay(&mut self, now_ms: u64, permit: &mut Permit) -> bool {
         self.advance(now_ms);
         if permit.turn != self.turn && self.in_use < self.cap {

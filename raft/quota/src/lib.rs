@@ -13,10 +13,10 @@ mod expiry;
 mod lease;
 mod recall;
 
-pub use agent::{ANSWER_MS_MAX, ASK_MAX, Agent, RENEWAL_MS_MAX};
+pub use agent::{ASK_MAX, Agent, RENEWAL_MS_MAX, RESPONSE_MS_MAX};
 pub use budgets::Budgets;
 pub use demand::{Demand, HEADROOM_MAX};
 pub use event::{Action, Event, Outlook, Readiness, Refusal, Request, Settings};
 pub use expiry::{Notes, due, grace_ms, next_due_ms};
-pub use lease::{Identity, LAST_ADMISSION_MS, Lease, Outstanding, PARTING_MS, Permit, Phase, RequestId};
+pub use lease::{LAST_ADMISSION_MS, Lease, LeaseHolder, Outstanding, PARTING_MS, Permit, Phase, RequestId};
 pub use recall::recall;

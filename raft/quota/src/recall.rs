@@ -1,6 +1,6 @@
 //! Recall: the leader asks nodes to return connections if too few are free.
 //!
-//! Idle connections are recalled first, from the nodes with most of them. A node below its fair part gets
+//! Idle connections are recalled first, from the nodes with most of them. A node below its fair share gets
 //! connections from nodes above theirs: first their headroom, then what they use, as connections end. No rule
 //! of safety depends on a target, and no connection is closed for one. A target remains until it is met or no
 //! longer useful, because each change is a commit. Pure and in whole numbers; a second call before a renewal
@@ -16,7 +16,7 @@ const FLOOR_MAX: u32 = 50;
 /// Divisor of the limit: the sum of all floors is at most this part.
 const FLOORS_PART: u32 = 80;
 
-/// Divisor of the limit: the part that is recalled beyond the current requests, for the next one.
+/// Divisor of the limit: the amount that is recalled beyond the current requests, for the next one.
 const AHEAD_PART: u32 = 20;
 
 /// Divisor of the limit: by this part an existing target may differ from a newly computed one.
@@ -34,8 +34,8 @@ fn floor(ledger: &Ledger) -> u32 {
 ///
 /// Call it on the leader after each applied command. Above the limit, when the ledger itself sets a target
 /// for every share, it changes nothing. A new target is never below `in_use` and the floor. Only a node above
-/// its fair part may get a lower target, down to that part, while another node is below its own. With fewer
-/// connections than nodes the fair part is 0, and nothing is taken from other nodes.
+/// its fair share may get a lower target, down to that share, while another node is below its own. With fewer
+/// connections than nodes the fair share is 0, and nothing is taken from other nodes.
 #[must_use]
 pub fn recall(ledger: &Ledger) -> Option<Command> {
     if ledger.is_over() {
@@ -171,7 +171,7 @@ fn take_most(holders: &mut [Holder], amounts: &[u32], total: u64) -> u64 {
     total
 }
 
-/// Recalls `lack` from nodes above their fair parts, in proportion to how far they are above.
+/// Recalls `lack` from nodes above their fair shares, in proportion to how far they are above.
 fn take_above_fair(holders: &mut [Holder], lack: u64) {
     let all: u64 = holders.iter().map(|holder| u64::from(holder.above_fair())).sum();
     let lack = lack.min(all);

@@ -4,10 +4,10 @@
 use std::collections::BTreeMap;
 
 use erlmcp_ledger::{
-    Amount, Budget, Command, Grant, Incarnation, Instance, Ledger, Limits, MemberClaim, Receipt, Tenant,
+    Amount, Budget, BudgetName, Command, Grant, Incarnation, Instance, Ledger, Limits, MemberClaim, Receipt,
     VERSION, WHOLE,
 };
-use erlmcp_quota::{Action, Agent, Event, Identity, Outlook, Request, Settings};
+use erlmcp_quota::{Action, Agent, Event, LeaseHolder, Outlook, Request, Settings};
 
 /// The budget of these tests.
 const NAME: &str = "upstream:slow";
@@ -22,8 +22,8 @@ enum Mail {
 
 struct Node {
     agent: Agent,
-    identity: Identity,
-    /// Messages a second that clients send.
+    holder: LeaseHolder,
+    /// Messages per second that clients send.
     demand: u64,
     /// Nothing reaches it, and nothing comes from it.
     is_cut: bool,
@@ -44,7 +44,7 @@ struct Group {
     full: i64,
 }
 
-fn tenant() -> Tenant {
+fn budget_name() -> BudgetName {
     NAME.parse().unwrap()
 }
 
@@ -79,7 +79,7 @@ impl Group {
         for node in 2..=nodes {
             group.apply(&Command::PutMember { node, claim: claim(node), returning: false });
         }
-        group.apply(&Command::SetBudget { tenant: Some(tenant()), budget: Some(budget) });
+        group.apply(&Command::SetBudget { budget_name: Some(budget_name()), budget: Some(budget) });
         for node in 1..=nodes {
             let start = group.process(node, 1);
             group.nodes.push(start);
@@ -89,15 +89,15 @@ impl Group {
     }
 
     fn process(&self, node: u64, start: u64) -> Node {
-        let identity = Identity {
+        let holder = LeaseHolder {
             node,
             incarnation: Incarnation::new(node.into()),
             instance: Instance::new(u128::from(node + 100 * start)),
             start,
             nodes_expected: 1,
         };
-        let agent = Agent::new(Settings { identity, kept: 0, ceiling: 25_000 });
-        Node { agent, identity, demand: 0, is_cut: false, is_empty: false }
+        let agent = Agent::new(Settings { holder, guaranteed: 0, ceiling: 25_000 });
+        Node { agent, holder, demand: 0, is_cut: false, is_empty: false }
     }
 
     fn apply(&mut self, command: &Command) -> Receipt {
@@ -112,7 +112,7 @@ impl Group {
 
     fn show_ledger(&mut self) {
         for at in 0..self.nodes.len() {
-            let outlook = Outlook::of(&self.ledger, &self.nodes[at].identity);
+            let outlook = Outlook::of(&self.ledger, &self.nodes[at].holder);
             self.post(Mail::ToNode(at, Event::View(outlook)));
         }
     }
@@ -124,13 +124,13 @@ impl Group {
             Request::Open(opening) => Command::Open(opening),
             Request::Renew(renewal) => Command::Renew { renewals: vec![renewal] },
         });
-        let answer = match receipt {
+        let response = match receipt {
             Receipt::Granted(grant) => Ok(grant),
-            Receipt::Renewed(mut answers) => answers.remove(0),
+            Receipt::Renewed(mut responses) => responses.remove(0),
             Receipt::Refused(reason) => Err(reason),
             Receipt::Done => unreachable!(),
         };
-        self.post(Mail::ToNode(at, Event::Answer(id, answer)));
+        self.post(Mail::ToNode(at, Event::Response(id, response)));
         self.show_ledger();
     }
 
@@ -156,9 +156,10 @@ impl Group {
             passed += u64::from(!node.is_empty);
         }
         assert!(!was_empty || passed <= 2, "{passed} at once from a bucket that was empty");
-        let known = self.ledger.shares().get(&node.identity.node).and_then(|share| share.budgets.get(NAME));
-        let (known, part) = (known.copied().unwrap_or_default(), node.agent.lease().budgets().part(NAME));
-        let held = part.unwrap_or_default().held;
+        let known = self.ledger.shares().get(&node.holder.node).and_then(|share| share.budgets.get(NAME));
+        let (known, budget_share) =
+            (known.copied().unwrap_or_default(), node.agent.lease().budgets().budget_share(NAME));
+        let held = budget_share.unwrap_or_default().held;
         assert_eq!(held.with(known.held, u32::min), held, "more than the ledger has for the node");
         passed
     }
@@ -177,7 +178,7 @@ impl Group {
                     }
                 }
             }
-            let budget = self.ledger.tenant_budgets()[NAME];
+            let budget = self.ledger.named_budgets()[NAME];
             let speed = i64::from(budget.messages_per_second) * 1_000 / i64::from(budget.per_s);
             self.allowed = (self.allowed + speed).min(self.full);
             for (at, passed) in passed.iter_mut().enumerate() {
@@ -247,7 +248,7 @@ fn a_small_budget_is_divided_in_whole_messages() {
 }
 
 #[test]
-fn a_node_without_contact_keeps_its_even_part() {
+fn a_node_without_contact_keeps_its_even_share() {
     let mut group = Group::new(4, budget(1_000, 1, 100));
     group.run(1_000);
     group.demand([5_000, 0, 0, 0]);
@@ -263,7 +264,7 @@ fn a_node_without_contact_keeps_its_even_part() {
     let lease = group.nodes[0].agent.lease();
     assert!(lease.deadline_ms().is_none(), "its lease is over");
     let share = group.ledger.shares()[&1].clone();
-    let expire = Command::Expire { node: 1, session: share.session, renewed_at: share.renewed_at };
+    let expire = Command::Expire { node: 1, lease_id: share.lease_id, renewed_at: share.renewed_at };
     assert_eq!(group.apply(&expire), Receipt::Done);
     group.show_ledger();
     group.demand([5_000; 4]);
@@ -311,31 +312,31 @@ fn copied(group: &mut Group) -> Request {
 }
 
 #[test]
-fn a_renewal_that_comes_twice_changes_no_part() {
+fn a_renewal_that_comes_twice_changes_no_share() {
     let mut group = Group::new(2, budget(1_000, 1, 100));
     group.run(3_000);
     let renewal = copied(&mut group);
     group.run(2_000);
     group.demand([0, 5_000]);
     group.run(2_000);
-    let part = |group: &Group| group.ledger.shares()[&1].budgets[NAME];
-    let before = part(&group);
+    let budget_share = |group: &Group| group.ledger.shares()[&1].budgets[NAME];
+    let before = budget_share(&group);
     assert!(before.held.rate < WHOLE / 10);
     group.commit(0, renewal);
-    assert_eq!(part(&group), before);
+    assert_eq!(budget_share(&group), before);
 }
 
 #[test]
-fn an_answer_that_is_late_gives_no_part() {
+fn a_response_that_is_late_gives_no_share() {
     let mut group = Group::new(2, budget(1_000, 1, 100));
     group.run(3_000);
     let id = copied(&mut group).id();
     group.run(10);
     let grant = Grant {
-        session: group.ledger.shares()[&1].session,
+        lease_id: group.ledger.shares()[&1].lease_id,
         seq: 1,
         share: Amount::of_connections(9),
-        kept: 0,
+        guaranteed: 0,
         budgets: group.ledger.shares()[&1].budgets.clone(),
         target: None,
         lease_ms: Some(3_000),
@@ -343,8 +344,8 @@ fn an_answer_that_is_late_gives_no_part() {
     group.demand([0, 5_000]);
     group.run(2_000);
     let mut lease = group.nodes[0].agent.lease().clone();
-    let before = lease.budgets().part(NAME).unwrap();
+    let before = lease.budgets().budget_share(NAME).unwrap();
     assert!(before.held.rate < grant.budgets[NAME].held.rate);
-    assert!(!lease.answer(group.now_ms, id, &Ok(grant)));
-    assert_eq!(lease.budgets().part(NAME), Some(before));
+    assert!(!lease.on_response(group.now_ms, id, &Ok(grant)));
+    assert_eq!(lease.budgets().budget_share(NAME), Some(before));
 }

@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 
 use erlmcp_ledger::{
     Amount, Budget, Command, Incarnation, Instance, Ledger, Limits, MemberClaim, Opening, Receipt, Renewal,
-    Share, laws,
+    Share, invariants,
 };
 use erlmcp_quota::{Notes, due, grace_ms, next_due_ms, recall};
 use proptest::prelude::*;
@@ -74,8 +74,8 @@ impl Log {
             incarnation: Incarnation::new(node.into()),
             instance: Instance::new(node.into()),
             attempt: 1,
-            previous_session: None,
-            kept: None,
+            previous_lease_id: None,
+            guaranteed: None,
             ceiling: PLENTY,
             nodes_expected: 1,
         }));
@@ -89,10 +89,10 @@ impl Log {
     fn renewal(&self, node: u64, held: u32, in_use: u32, want: u32) -> Renewal {
         Renewal {
             node,
-            session: self.share(node).session,
+            lease_id: self.share(node).lease_id,
             seq: self.share(node).seq + 1,
             held: Amount::of_connections(held),
-            kept: None,
+            guaranteed: None,
             in_use: Amount::of_connections(in_use),
             want: Amount::of_connections(want),
             budgets: BTreeMap::new(),
@@ -106,7 +106,7 @@ impl Log {
     }
 
     fn set_limit(&mut self, connections: u32) {
-        self.apply(Command::SetLimit { tenant: None, connections: Some(connections) });
+        self.apply(Command::SetLimit { budget_name: None, connections: Some(connections) });
     }
 
     fn set_lease(&mut self, lease_ms: Option<u32>) {
@@ -139,9 +139,9 @@ impl Log {
 
     fn due(&self, notes: &Notes, now_ms: u64) -> Vec<u64> {
         let node = |command| match command {
-            Command::Expire { node, session, renewed_at } => {
+            Command::Expire { node, lease_id, renewed_at } => {
                 let share = self.share(node);
-                assert_eq!((session, renewed_at), (share.session, share.renewed_at));
+                assert_eq!((lease_id, renewed_at), (share.lease_id, share.renewed_at));
                 node
             }
             other => panic!("{other:?}"),
@@ -177,8 +177,12 @@ fn those_with_most_idle_headroom_give_first_down_to_one_level() {
     let nodes = [(10_000, 10_000, 70_000), (60_000, 0, 0), (20_000, 0, 0), (10_000, 0, 0)];
     let level = (59_950 + 19_950 + 9_950 - 65_000) / 3 + 50;
     let targets = Log::of(100_000, &nodes).recalled();
-    let kept: u32 = targets.values().map(|target| target.unwrap()).sum();
-    assert_eq!(kept, 90_000 - 65_000, "what is lacked and a twentieth of the limit ahead, to the last one");
+    let guaranteed: u32 = targets.values().map(|target| target.unwrap()).sum();
+    assert_eq!(
+        guaranteed,
+        90_000 - 65_000,
+        "what is lacked and a twentieth of the limit ahead, to the last one"
+    );
     assert!(targets.values().all(|target| target.unwrap().abs_diff(level) <= 1), "{targets:?}");
 }
 
@@ -192,7 +196,7 @@ fn half_the_headroom_that_a_node_wants_stays_with_it() {
 }
 
 #[test]
-fn a_node_below_its_part_gets_from_those_above_theirs_as_their_connections_end() {
+fn a_node_below_its_share_gets_from_those_above_theirs_as_their_connections_end() {
     let mut log = Log::of(1_000, &[(600, 600, 600), (300, 300, 300), (100, 100, 400), (0, 0, 0)]);
     // Node 3 lacks 150 of its 250; the others have 350 and 50 above theirs.
     assert_eq!(log.recalled(), BTreeMap::from([(1, Some(600 - 131)), (2, Some(300 - 19))]));
@@ -205,11 +209,11 @@ fn a_node_below_its_part_gets_from_those_above_theirs_as_their_connections_end()
 }
 
 #[test]
-fn a_node_above_its_part_gets_no_connections_that_others_use() {
+fn a_node_above_its_share_gets_no_connections_that_others_use() {
     let log = Log::of(1_000, &[(600, 600, 900), (400, 400, 400)]);
     assert_eq!(log.recalled(), BTreeMap::new());
     let log = Log::of(1_000, &[(400, 400, 900), (600, 600, 900)]);
-    assert_eq!(log.recalled(), BTreeMap::from([(2, Some(500))]), "up to the fair part and no more");
+    assert_eq!(log.recalled(), BTreeMap::from([(2, Some(500))]), "up to the fair share and no more");
 }
 
 #[test]
@@ -219,7 +223,7 @@ fn idle_connections_go_before_connections_in_use() {
 }
 
 #[test]
-fn headroom_above_a_fair_part_goes_to_those_below_theirs_before_connections_in_use() {
+fn headroom_above_a_fair_share_goes_to_those_below_theirs_before_connections_in_use() {
     let log = Log::of(1_000, &[(100, 100, 333), (500, 500, 500), (400, 100, 400)]);
     assert_eq!(log.recalled(), BTreeMap::from([(2, Some(334)), (3, Some(333))]), "67 free ones, 166 in use");
     let log = Log::of(1_000, &[(280, 280, 900), (320, 320, 320), (400, 100, 400)]);
@@ -365,8 +369,8 @@ fn only_a_renewal_or_an_opening_changes_a_note() {
     assert!(log.share(2).orphan);
     notes.follow(&log.ledger, 9_000);
     assert_eq!(notes, before);
-    let Share { session, renewed_at, .. } = *log.share(2);
-    log.apply(Command::Expire { node: 2, session, renewed_at });
+    let Share { lease_id, renewed_at, .. } = *log.share(2);
+    log.apply(Command::Expire { node: 2, lease_id, renewed_at });
     notes.follow(&log.ledger, 9_000);
     assert_ne!(notes, before);
     assert_eq!(log.due(&notes, u64::MAX), [1, 3], "a share that is gone has no note");
@@ -441,7 +445,7 @@ fn targets_are_lawful(log: &Log) {
         let fair = log.ledger.fair_share(share);
         let is_idle = log.ledger.unmet(*node, share) == 0 && target >= share.in_use.connections + floor;
         assert!(target < share.granted.connections, "{node} has {share:?}");
-        assert!(is_idle || target >= fair, "{node} to {target} of {share:?}, its part is {fair}");
+        assert!(is_idle || target >= fair, "{node} to {target} of {share:?}, its share is {fair}");
         assert!(!share.orphan && !log.ledger.members()[node].draining);
     }
 }
@@ -466,7 +470,7 @@ proptest! {
         for (node, part, want) in renewals {
             targets_are_lawful(&log);
             log.follow_recall();
-            prop_assert_eq!(laws::broken(&log.ledger), None);
+            prop_assert_eq!(invariants::broken(&log.ledger), None);
             if log.ledger.shares().get(&node).is_none_or(|share| share.orphan) {
                 continue;
             }
@@ -477,11 +481,11 @@ proptest! {
         }
         targets_are_lawful(&log);
         log.follow_recall();
-        prop_assert_eq!(laws::broken(&log.ledger), None);
+        prop_assert_eq!(invariants::broken(&log.ledger), None);
     }
 
     #[test]
-    fn a_node_below_its_fair_part_gets_the_rest_once_targets_are_met((limit, nodes) in cluster(limit())) {
+    fn a_node_below_its_fair_share_gets_the_rest_once_targets_are_met((limit, nodes) in cluster(limit())) {
         let mut log = Log::of(limit, &nodes);
         let mut is_recalled = true;
         for _ in 0..100 {

@@ -1,42 +1,50 @@
-//! Rules of a node by example: admission, valid answers, the end of a session, and returning a share.
+//! Rules of a node by example: admission, valid responses, the end of a lease, and returning a share.
 #![allow(clippy::unwrap_used, reason = "a test stops at the first surprise")]
 
-use erlmcp_ledger::{Amount, Grant, Incarnation, Instance, Kept, Reason, Renewal};
+use erlmcp_ledger::{Amount, Grant, Guarantee, Incarnation, Instance, Reason, Renewal};
 use erlmcp_quota::{
-    Action, Agent, Event, Identity, Lease, Outlook, PARTING_MS, Permit, Phase, Readiness, Refusal, Request,
-    RequestId, Settings,
+    Action, Agent, Event, Lease, LeaseHolder, Outlook, PARTING_MS, Permit, Phase, Readiness, Refusal,
+    Request, RequestId, Settings,
 };
 use std::collections::BTreeMap;
 
 const LEASE_MS: u64 = 30_000;
 
-fn identity() -> Identity {
+fn holder() -> LeaseHolder {
     let (incarnation, instance) = (Incarnation::new(1), Instance::new(1));
-    Identity { node: 1, incarnation, instance, start: 3, nodes_expected: 4 }
+    LeaseHolder { node: 1, incarnation, instance, start: 3, nodes_expected: 4 }
 }
 
-fn grant(session: u64, seq: u32, connections: u32) -> Grant {
+fn grant(lease_id: u64, seq: u32, connections: u32) -> Grant {
     let share = Amount::of_connections(connections);
-    Grant { session, seq, share, kept: 0, budgets: BTreeMap::new(), target: None, lease_ms: Some(30_000) }
+    Grant {
+        lease_id,
+        seq,
+        share,
+        guaranteed: 0,
+        budgets: BTreeMap::new(),
+        target: None,
+        lease_ms: Some(30_000),
+    }
 }
 
-/// A lease whose session 7 was opened at 0 and renewed at `now_ms` with a share of `connections`.
+/// A lease whose id 7 was opened at 0 and renewed at `now_ms` with a share of `connections`.
 fn live(now_ms: u64, connections: u32) -> Lease {
-    let mut lease = Lease::new(identity(), 0);
+    let mut lease = Lease::new(holder(), 0);
     let opening = lease.open(0, 100, true).unwrap();
-    assert_eq!((opening.attempt, opening.kept), (1, Some(Kept { start: 3, connections: 0 })));
-    assert!(lease.answer(1, RequestId::Open { attempt: 1 }, &Ok(grant(7, 0, 0))));
+    assert_eq!((opening.attempt, opening.guaranteed), (1, Some(Guarantee { start: 3, connections: 0 })));
+    assert!(lease.on_response(1, RequestId::Open { attempt: 1 }, &Ok(grant(7, 0, 0))));
     renewed(&mut lease, now_ms, connections);
     lease
 }
 
 fn id(renewal: &Renewal) -> RequestId {
-    RequestId::Renew { session: renewal.session, seq: renewal.seq }
+    RequestId::Renew { lease_id: renewal.lease_id, seq: renewal.seq }
 }
 
 fn renewed(lease: &mut Lease, now_ms: u64, connections: u32) {
     let renewal = lease.renew(now_ms, u32::MAX, connections, 100, true).unwrap();
-    assert!(lease.answer(now_ms + 5, id(&renewal), &Ok(grant(7, renewal.seq, connections))));
+    assert!(lease.on_response(now_ms + 5, id(&renewal), &Ok(grant(7, renewal.seq, connections))));
 }
 
 fn admit(lease: &mut Lease, now_ms: u64, count: usize) -> Vec<Permit> {
@@ -46,8 +54,8 @@ fn admit(lease: &mut Lease, now_ms: u64, count: usize) -> Vec<Permit> {
 }
 
 #[test]
-fn no_client_is_admitted_beyond_the_cap_or_without_a_session() {
-    let mut lease = Lease::new(identity(), 0);
+fn no_client_is_admitted_beyond_the_cap_or_without_a_lease() {
+    let mut lease = Lease::new(holder(), 0);
     assert_eq!(lease.admit(0), None);
     let mut lease = live(10, 3);
     let mut permits = admit(&mut lease, 20, 3);
@@ -60,27 +68,27 @@ fn the_deadline_counts_from_the_send_time_of_the_renewal_that_was_answered() {
     let mut lease = live(10, 3);
     assert_eq!(lease.deadline_ms(), Some(10 + LEASE_MS));
     let renewal = lease.renew(1_000, 3, 3, 100, true).unwrap();
-    assert!(lease.answer(9_000, id(&renewal), &Ok(grant(7, 2, 3))));
-    assert_eq!(lease.deadline_ms(), Some(1_000 + LEASE_MS), "not from the answer");
+    assert!(lease.on_response(9_000, id(&renewal), &Ok(grant(7, 2, 3))));
+    assert_eq!(lease.deadline_ms(), Some(1_000 + LEASE_MS), "not from the response");
     let renewal = lease.renew(2_000, 3, 3, 100, true).unwrap();
     let shorter = Grant { lease_ms: Some(5_000), ..grant(7, 3, 3) };
-    assert!(lease.answer(2_001, id(&renewal), &Ok(shorter)));
+    assert!(lease.on_response(2_001, id(&renewal), &Ok(shorter)));
     assert_eq!(lease.deadline_ms(), Some(7_000), "earlier than the one it had");
 }
 
 #[test]
-fn only_the_answer_to_the_latest_request_counts_once_and_in_time() {
+fn only_the_response_to_the_latest_request_counts_once_and_in_time() {
     let mut lease = live(10, 3);
     let first = lease.renew(100, 2, 9, 100, true).unwrap();
     let second = lease.renew(1_200, 2, 9, 100, true).unwrap();
     assert_eq!((first.seq, second.seq), (2, 3), "one number is never sent twice");
-    assert!(!lease.answer(1_300, id(&first), &Ok(grant(7, 2, 9))));
+    assert!(!lease.on_response(1_300, id(&first), &Ok(grant(7, 2, 9))));
     assert_eq!(lease.cap(), 2, "what it kept");
-    assert!(lease.answer(1_300, id(&second), &Ok(grant(7, 3, 4))));
-    assert!(!lease.answer(1_400, id(&second), &Ok(grant(7, 3, 4))), "doubled");
+    assert!(lease.on_response(1_300, id(&second), &Ok(grant(7, 3, 4))));
+    assert!(!lease.on_response(1_400, id(&second), &Ok(grant(7, 3, 4))), "doubled");
     let late = lease.renew(2_000, 4, 9, 100, true).unwrap();
     let short = Grant { lease_ms: Some(3_000), ..grant(7, 4, 9) };
-    assert!(!lease.answer(5_000, id(&late), &Ok(short)), "its lease has passed on the way");
+    assert!(!lease.on_response(5_000, id(&late), &Ok(short)), "its lease has passed on the way");
     assert_eq!((lease.cap(), lease.deadline_ms()), (4, Some(1_200 + LEASE_MS)));
 }
 
@@ -97,11 +105,15 @@ fn a_renewal_never_keeps_less_than_is_open_and_lowers_the_cap_at_once() {
     assert_eq!(lease.admit(2_001), None, "what it gives back is not given out again");
 }
 
-/// A lease of `connections`, of which the node keeps `kept`.
-fn keeping(connections: u32, kept: u32) -> Lease {
+/// A lease of `connections`, of which the node keeps `guaranteed`.
+fn keeping(connections: u32, guaranteed: u32) -> Lease {
     let mut lease = live(10, connections);
     let renewal = lease.renew(10, u32::MAX, connections, 100, true).unwrap();
-    assert!(lease.answer(11, id(&renewal), &Ok(Grant { kept, ..grant(7, renewal.seq, connections) })));
+    assert!(lease.on_response(
+        11,
+        id(&renewal),
+        &Ok(Grant { guaranteed, ..grant(7, renewal.seq, connections) })
+    ));
     lease
 }
 
@@ -126,11 +138,15 @@ fn at_the_end_of_the_lease_as_many_connections_stay_as_the_node_keeps() {
     lease.release(permits.remove(0));
     drop(admit(&mut lease, end + 1_000_000, 1));
     let renewal = lease.renew(end + 5_000, 2, 5, 100, true).unwrap();
-    assert_eq!((renewal.held.connections, renewal.kept.unwrap().connections), (2, 2), "the session goes on");
+    assert_eq!(
+        (renewal.held.connections, renewal.guaranteed.unwrap().connections),
+        (2, 2),
+        "the lease goes on"
+    );
 }
 
 #[test]
-fn connections_within_the_kept_part_do_not_notice_the_end_of_the_lease() {
+fn connections_within_the_guaranteed_share_do_not_notice_the_end_of_the_lease() {
     let mut lease = keeping(5, 3);
     let permit = lease.admit(20).unwrap();
     let end = 10 + LEASE_MS;
@@ -141,15 +157,15 @@ fn connections_within_the_kept_part_do_not_notice_the_end_of_the_lease() {
 
 #[test]
 fn a_process_begins_with_what_the_file_says_and_reports_no_less() {
-    let mut lease = Lease::new(identity(), 3);
+    let mut lease = Lease::new(holder(), 3);
     let mut permits = admit(&mut lease, 0, 3);
-    assert_eq!(lease.open(0, 100, true).unwrap().kept, Some(Kept { start: 3, connections: 3 }));
-    let grant = Grant { kept: 3, ..grant(7, 0, 3) };
-    assert!(lease.answer(1, RequestId::Open { attempt: 1 }, &Ok(grant.clone())));
+    assert_eq!(lease.open(0, 100, true).unwrap().guaranteed, Some(Guarantee { start: 3, connections: 3 }));
+    let grant = Grant { guaranteed: 3, ..grant(7, 0, 3) };
+    assert!(lease.on_response(1, RequestId::Open { attempt: 1 }, &Ok(grant.clone())));
     lease.release(permits.pop().unwrap());
     // Less is in the file before a renewal says so.
     let renewal = lease.renew(10, 0, 0, 100, true).unwrap();
-    assert_eq!((renewal.held.connections, renewal.kept.unwrap().connections, lease.cap()), (3, 3, 2));
+    assert_eq!((renewal.held.connections, renewal.guaranteed.unwrap().connections, lease.cap()), (3, 3, 2));
     assert_eq!((lease.save(), lease.save()), (Some(2), None), "one write at a time");
     assert_eq!(lease.renew(20, 0, 0, 100, true).unwrap().held.connections, 3);
     lease.saved();
@@ -157,15 +173,15 @@ fn a_process_begins_with_what_the_file_says_and_reports_no_less() {
 }
 
 #[test]
-fn a_session_that_the_ledger_has_ended_ends_on_the_node_too() {
+fn a_lease_that_the_ledger_has_ended_ends_on_the_node_too() {
     let mut lease = live(10, 2);
     let permit = lease.admit(20).unwrap();
     let first = lease.renew(100, 2, 2, 100, true).unwrap();
     lease.renew(1_200, 2, 2, 100, true).unwrap();
-    let stale = Err(Reason::StaleSession { node: 1, session: 9 });
-    let other = RequestId::Renew { session: 6, seq: 2 };
-    assert!(!lease.answer(1_300, other, &stale), "another session's end");
-    assert!(lease.answer(1_300, id(&first), &stale));
+    let stale = Err(Reason::StaleLease { node: 1, lease_id: 9 });
+    let other = RequestId::Renew { lease_id: 6, seq: 2 };
+    assert!(!lease.on_response(1_300, other, &stale), "another lease's end");
+    assert!(lease.on_response(1_300, id(&first), &stale));
     assert_eq!(lease.phase(), Phase::Ended);
     assert_eq!(lease.open(1_300, 100, true), None, "not before its last connection is closed");
     assert!(!lease.serves(&permit, 1_300));
@@ -174,14 +190,14 @@ fn a_session_that_the_ledger_has_ended_ends_on_the_node_too() {
 }
 
 #[test]
-fn only_the_answer_to_the_latest_attempt_at_opening_counts() {
-    let mut lease = Lease::new(identity(), 0);
+fn only_the_response_to_the_latest_attempt_at_opening_counts() {
+    let mut lease = Lease::new(holder(), 0);
     lease.open(0, 100, true).unwrap();
     lease.open(1_000, 100, true).unwrap();
-    assert!(!lease.answer(1_001, RequestId::Open { attempt: 1 }, &Ok(grant(7, 0, 0))));
+    assert!(!lease.on_response(1_001, RequestId::Open { attempt: 1 }, &Ok(grant(7, 0, 0))));
     assert_eq!(lease.phase(), Phase::Closed);
-    assert!(lease.answer(1_002, RequestId::Open { attempt: 2 }, &Ok(grant(8, 0, 0))));
-    assert_eq!((lease.session(), lease.deadline_ms()), (8, Some(1_000 + LEASE_MS)));
+    assert!(lease.on_response(1_002, RequestId::Open { attempt: 2 }, &Ok(grant(8, 0, 0))));
+    assert_eq!((lease.lease_id(), lease.deadline_ms()), (8, Some(1_000 + LEASE_MS)));
 }
 
 #[test]
@@ -189,7 +205,7 @@ fn the_cap_follows_what_is_open_down_to_the_target() {
     let mut lease = live(10, 6);
     let mut permits = admit(&mut lease, 20, 6);
     lease.set_target(6, Some(1));
-    assert_eq!(lease.target(), None, "another session's");
+    assert_eq!(lease.target(), None, "another lease's");
     lease.set_target(7, Some(4));
     assert_eq!(lease.cap(), 6, "nobody is closed for it");
     for left in [5, 4, 4] {
@@ -204,14 +220,14 @@ fn the_cap_follows_what_is_open_down_to_the_target() {
     assert_eq!((lease.cap(), lease.admit(30)), (4, None), "a drain admits nothing");
 }
 
-/// An agent with session 7 and a share of `connections`, renewed at `now_ms`; it can serve `ceiling`.
+/// An agent with lease 7 and a share of `connections`, renewed at `now_ms`; it can serve `ceiling`.
 fn agent_of(now_ms: u64, connections: u32, ceiling: u32) -> Agent {
-    let mut agent = Agent::new(Settings { identity: identity(), kept: 0, ceiling });
-    let outlook = Outlook { session: 7, limit: 100_000, free: 0, nodes: 4, ..Outlook::default() };
+    let mut agent = Agent::new(Settings { holder: holder(), guaranteed: 0, ceiling });
+    let outlook = Outlook { lease_id: 7, limit: 100_000, free: 0, nodes: 4, ..Outlook::default() };
     let opening = act(&mut agent, now_ms, Event::View(outlook));
     assert!(matches!(&opening[..], [Action::Send(Request::Open(opening))] if opening.attempt == 1));
-    let first = sent(&act(&mut agent, now_ms, answer(RequestId::Open { attempt: 1 }, 0, 0)));
-    assert_eq!(act(&mut agent, now_ms + 5, answer(id(&first), 1, connections)), []);
+    let first = sent(&act(&mut agent, now_ms, response(RequestId::Open { attempt: 1 }, 0, 0)));
+    assert_eq!(act(&mut agent, now_ms + 5, response(id(&first), 1, connections)), []);
     agent
 }
 
@@ -220,8 +236,8 @@ fn agent(now_ms: u64, connections: u32) -> Agent {
     agent_of(now_ms, connections, connections)
 }
 
-fn answer(id: RequestId, seq: u32, connections: u32) -> Event {
-    Event::Answer(id, Ok(grant(7, seq, connections)))
+fn response(id: RequestId, seq: u32, connections: u32) -> Event {
+    Event::Response(id, Ok(grant(7, seq, connections)))
 }
 
 fn act(agent: &mut Agent, now_ms: u64, event: Event) -> Vec<Action> {
@@ -265,28 +281,28 @@ fn an_idle_node_renews_every_two_and_a_half_seconds_and_asks_for_nothing() {
 }
 
 #[test]
-fn a_node_with_few_free_connections_requests_more_at_once_and_pauses_after_an_empty_answer() {
+fn a_node_with_few_free_connections_requests_more_at_once_and_pauses_after_an_empty_response() {
     let mut agent = agent_of(0, 100, 1_000);
     let permits: Vec<_> = (0..100).map(|_| agent.admit(1_000).unwrap()).collect();
     assert_eq!(agent.admit(1_000), Err(Refusal::ShareUsedUp));
     let renewal = sent(&poll(&mut agent, 1_000));
     assert_eq!((renewal.held.connections, renewal.want.connections), (100, 302), "it saw 101 come");
-    assert_eq!(act(&mut agent, 1_010, answer(id(&renewal), renewal.seq, 100)), []);
+    assert_eq!(act(&mut agent, 1_010, response(id(&renewal), renewal.seq, 100)), []);
     assert_eq!(agent.wake_ms(), 1_110);
-    let more = Outlook { session: 7, limit: 100_000, free: 60, nodes: 4, ..Outlook::default() };
+    let more = Outlook { lease_id: 7, limit: 100_000, free: 60, nodes: 4, ..Outlook::default() };
     let again = sent(&act(&mut agent, 1_050, Event::View(more)));
-    assert_eq!(act(&mut agent, 1_060, answer(id(&again), again.seq, 402)), [], "it has enough");
+    assert_eq!(act(&mut agent, 1_060, response(id(&again), again.seq, 402)), [], "it has enough");
     drop(permits);
 }
 
 #[test]
-fn a_share_far_above_its_use_is_given_back_after_five_seconds_down_to_the_fair_part() {
+fn a_share_far_above_its_use_is_given_back_after_five_seconds_down_to_the_fair_share() {
     let mut agent = agent(0, 80_000);
     let mut now_ms = 2_500;
     while now_ms < 5_000 {
         let renewal = sent(&poll(&mut agent, now_ms));
         assert_eq!(renewal.held.connections, 80_000);
-        act(&mut agent, now_ms + 1, answer(id(&renewal), renewal.seq, 80_000));
+        act(&mut agent, now_ms + 1, response(id(&renewal), renewal.seq, 80_000));
         now_ms += 2_500;
     }
     let renewal = sent(&poll(&mut agent, 5_010));
@@ -296,14 +312,14 @@ fn a_share_far_above_its_use_is_given_back_after_five_seconds_down_to_the_fair_p
 #[test]
 fn a_node_that_gets_a_target_returns_idle_connections_at_once() {
     let mut agent = agent(0, 25_000);
-    let outlook = Outlook { session: 7, target: Some(50), limit: 100_000, nodes: 4, ..Outlook::default() };
+    let outlook = Outlook { lease_id: 7, target: Some(50), limit: 100_000, nodes: 4, ..Outlook::default() };
     let renewal = sent(&act(&mut agent, 100, Event::View(outlook)));
     assert_eq!((renewal.held.connections, renewal.want.connections), (50, 50));
 }
 
 #[test]
 fn a_node_is_unready_without_a_share_and_past_half_its_lease() {
-    let mut node = Agent::new(Settings { identity: identity(), kept: 0, ceiling: 10 });
+    let mut node = Agent::new(Settings { holder: holder(), guaranteed: 0, ceiling: 10 });
     assert_eq!(node.readiness(0), Readiness::NoShare);
     assert_eq!(node.admit(0), Err(Refusal::NoShare));
     let mut node = agent(0, 2);
@@ -320,8 +336,8 @@ fn a_node_is_unready_without_a_share_and_past_half_its_lease() {
 fn without_contact_a_node_is_ready_while_a_connection_that_it_keeps_is_free() {
     let mut node = agent(0, 5);
     let renewal = sent(&poll(&mut node, 2_500));
-    let kept = Ok(Grant { kept: 2, ..grant(7, renewal.seq, 5) });
-    assert_eq!(act(&mut node, 2_501, Event::Answer(id(&renewal), kept)), [Action::Save(2)]);
+    let guaranteed = Ok(Grant { guaranteed: 2, ..grant(7, renewal.seq, 5) });
+    assert_eq!(act(&mut node, 2_501, Event::Response(id(&renewal), guaranteed)), [Action::Save(2)]);
     act(&mut node, 2_502, Event::Saved);
     let permits = [node.admit(3_000).unwrap(), node.admit(3_000).unwrap()];
     assert_eq!(node.readiness(3_000), Readiness::Ready);
@@ -342,8 +358,8 @@ fn a_process_stopped_longer_than_its_lease_serves_nothing_when_it_wakes() {
     let permit = node.admit(10).unwrap();
     assert!(node.lease().serves(&permit, 29_999));
     assert!(!node.lease().serves(&permit, 500_000), "before anything else has run");
-    let renewal_answer = answer(RequestId::Renew { session: 7, seq: 1 }, 1, 2);
-    act(&mut node, 500_000, renewal_answer);
+    let renewal_response = response(RequestId::Renew { lease_id: 7, seq: 1 }, 1, 2);
+    act(&mut node, 500_000, renewal_response);
     assert_eq!(node.lease().cap(), 0);
 }
 
@@ -353,23 +369,23 @@ fn a_stop_gives_the_share_back_after_the_last_connection() {
     let permit = node.admit(10).unwrap();
     let first = sent(&act(&mut node, 100, Event::Stop));
     assert_eq!(first.held.connections, 1, "one is open");
-    act(&mut node, 110, answer(id(&first), first.seq, 1));
+    act(&mut node, 110, response(id(&first), first.seq, 1));
     assert_eq!(node.admit(120), Err(Refusal::Draining));
     node.release(permit);
     let last = sent(&poll(&mut node, 130));
     assert_eq!(last.held.connections, 0);
-    assert_eq!(act(&mut node, 140, answer(id(&last), last.seq, 0)), [Action::GivenBack]);
+    assert_eq!(act(&mut node, 140, response(id(&last), last.seq, 0)), [Action::GivenBack]);
 }
 
 #[test]
-fn a_refused_opening_is_repeated_with_growing_pauses() {
-    let mut node = Agent::new(Settings { identity: identity(), kept: 0, ceiling: 10 });
+fn a_refused_opening_is_repeated_with_exponential_backoff() {
+    let mut node = Agent::new(Settings { holder: holder(), guaranteed: 0, ceiling: 10 });
     let mut now_ms = 0;
     for pause in [500, 1_000, 2_000, 4_000, 5_000, 5_000] {
         let actions = poll(&mut node, now_ms);
         let [Action::Send(request)] = &actions[..] else { panic!("{actions:?}") };
-        let busy = Err(Reason::Busy { node: 1, session: 4 });
-        assert_eq!(act(&mut node, now_ms, Event::Answer(request.id(), busy)), []);
+        let busy = Err(Reason::Busy { node: 1, lease_id: 4 });
+        assert_eq!(act(&mut node, now_ms, Event::Response(request.id(), busy)), []);
         now_ms += pause;
         assert_eq!(node.wake_ms(), now_ms);
         assert_eq!(poll(&mut node, now_ms - 1), []);

@@ -15,12 +15,12 @@ use super::voters::{is_alive, silent_majority, successor};
 use crate::error::{AdminError, ProposeError};
 use crate::replica_inner::{Fatal, ReplicaInner};
 use crate::types::Metrics;
-use crate::write::forward::Way;
+use crate::write::forward::LeaderRoute;
 
 /// Path of the request that another node becomes the leader.
 pub(crate) const LEAD: &str = "/peer/v2/lead";
 
-/// Path of the question whether a node can be removed.
+/// Path of the request that checks whether a node can be removed.
 pub(crate) const REMOVABLE: &str = "/peer/v2/removable";
 
 /// Time to wait until a leader is known.
@@ -82,19 +82,22 @@ impl ReplicaInner {
             return Err(ProposeError::NoLeader { waited: LEADER_TIME }.into());
         }
         let time = self.timing.operate;
-        let new_leader = match self.way().await {
-            Some(Way::Here) => return self.transfer_here(to).await,
-            Some(way) => {
-                self.read_lead(self.post_along(&way, LEAD, to_body(&LeadRequest { to }), time).await, to)?
-            }
+        let new_leader = match self.route().await {
+            Some(LeaderRoute::Local) => return self.transfer_here(to).await,
+            Some(route) => self
+                .read_lead(self.post_to_leader(&route, LEAD, to_body(&LeadRequest { to }), time).await, to)?,
             None => return Err(ProposeError::NoLeader { waited: LEADER_TIME }.into()),
         };
         self.wait(LEADER_TIME, |metrics| metrics.current_leader == Some(new_leader)).await;
         Ok(new_leader)
     }
 
-    fn read_lead(&self, answer: Result<Bytes, PeerError>, to: Option<NodeId>) -> Result<NodeId, AdminError> {
-        let body = answer.map_err(|error| match (error.code(), to) {
+    fn read_lead(
+        &self,
+        response: Result<Bytes, PeerError>,
+        to: Option<NodeId>,
+    ) -> Result<NodeId, AdminError> {
+        let body = response.map_err(|error| match (error.code(), to) {
             (Some("not_a_voter"), Some(node)) => AdminError::NotAVoter { node, voters: self.voters() },
             (Some("no_successor"), _) => AdminError::NoSuccessor,
             (Some("not_yet"), _) => self.not_yet("handing over the leadership"),
@@ -119,8 +122,8 @@ impl ReplicaInner {
         };
         let begin_ms = self.clock.uptime_ms();
         while self.clock.since(begin_ms) < self.timing.operate {
-            let asked = self.raft.trigger().transfer_leader(to).await;
-            asked.map_err(|_| AdminError::Propose(ProposeError::Stopped))?;
+            let outcome = self.raft.trigger().transfer_leader(to).await;
+            outcome.map_err(|_| AdminError::Propose(ProposeError::Stopped))?;
             let moved = |metrics: &Metrics| metrics.current_leader.is_some_and(|leader| leader != self.id());
             if self.wait(AGAIN_TIME, moved).await
                 && let Some(leader) = self.metrics().current_leader
@@ -147,15 +150,15 @@ impl ReplicaInner {
         successor(&gather(self, metrics, false), &self.voters().into_iter().collect())
     }
 
-    /// Resolves when no other voter has answered this leader for four heartbeats, as when all nodes are
+    /// Resolves when no other voter has responded to this leader for four heartbeats, as when all nodes are
     /// stopped.
-    pub(crate) async fn nobody_answers(&self) {
+    pub(crate) async fn until_no_quorum(&self) {
         let begin_ms = self.clock.uptime_ms();
-        let answers = |node: NodeId| {
+        let responses = |node: NodeId| {
             let silent = silent_for(&self.metrics(), node).unwrap_or_else(|| self.clock.since(begin_ms));
             node != self.id() && silent < self.timing.heartbeat * 4
         };
-        while self.voters().into_iter().any(answers) {
+        while self.voters().into_iter().any(responses) {
             tokio::time::sleep(self.timing.heartbeat).await;
         }
     }
@@ -178,7 +181,7 @@ impl ReplicaInner {
     /// [`AdminError::NotYet`] if the removal was recorded but the voters could not be changed in time; the
     /// leader continues.
     pub async fn remove(&self, node: NodeId, dead: bool, now: bool) -> Result<(), AdminError> {
-        if let Some(SilentMajority { voters, silent }) = self.ask_removable(node).await {
+        if let Some(SilentMajority { voters, silent }) = self.check_removable(node).await {
             return Err(AdminError::NoMajority { voters, silent });
         }
         let known = self.view().ledger.members().get(&node).map(|member| member.incarnation);
@@ -208,15 +211,15 @@ impl ReplicaInner {
 
     /// The leader's reason why `node` cannot be removed. If the leader cannot be asked, the command itself
     /// finds out.
-    async fn ask_removable(&self, node: NodeId) -> Option<SilentMajority> {
-        let way = self.way().await?;
-        if let Way::Here = way {
+    async fn check_removable(&self, node: NodeId) -> Option<SilentMajority> {
+        let route = self.route().await?;
+        if let LeaderRoute::Local = route {
             return self.silent_majority(node).await;
         }
         let body = to_body(&RemovableRequest { node });
         let time = self.timing.silence() * 2;
-        let answer = self.post_along(&way, REMOVABLE, body, time).await.ok()?;
-        serde_json::from_slice::<RemovableReply>(&answer).ok()?.silent_majority
+        let response = self.post_to_leader(&route, REMOVABLE, body, time).await.ok()?;
+        serde_json::from_slice::<RemovableReply>(&response).ok()?.silent_majority
     }
 
     /// The part of that check that runs on the leader. A new leader has no news from the others yet, so it

@@ -35,7 +35,7 @@ mod tests {
     use openraft::vote::RaftLeaderIdExt as _;
 
     use super::*;
-    use crate::identity::Identity;
+    use crate::identity::NodeIdentity;
     use crate::network::raft_client::APPEND;
     use crate::replica::Replica;
     use crate::replica_for_tests::options;
@@ -62,7 +62,7 @@ mod tests {
     async fn elects_itself(is_same_life: bool) -> bool {
         let dir = tempfile::tempdir().unwrap();
         let secret = ClusterSecret::from_text("0123456789abcdef0123456789abcdef").unwrap();
-        let (identity, _) = Identity::init(dir.path(), 1, false, &secret).unwrap();
+        let (identity, _) = NodeIdentity::init(dir.path(), 1, false, &secret).unwrap();
         let me = NodeTag::from(&identity);
         let replica = Replica::start(options(dir.path(), identity, &secret)).await.unwrap();
         let three = NodeTag { id: 3, incarnation: Incarnation::new(3) };
@@ -70,9 +70,9 @@ mod tests {
         let target = Target { address: replica.peer_address().to_string(), node: Some(me) };
         let named = if is_same_life { me.incarnation } else { Incarnation::new(99) };
         let body = serde_json::to_vec(&beginning(named)).unwrap();
-        let answer = client.post(&target, PeerChannel::Append, APPEND, body.into(), TIME).await.unwrap();
-        let answer: AppendEntriesResponse<TypeConfig> = serde_json::from_slice(&answer).unwrap();
-        assert!(answer.is_success());
+        let response = client.post(&target, PeerChannel::Append, APPEND, body.into(), TIME).await.unwrap();
+        let response: AppendEntriesResponse<TypeConfig> = serde_json::from_slice(&response).unwrap();
+        assert!(response.is_success());
         // A node that is alone does not wait for an election timeout: half a second shows a wrong election.
         let time = if is_same_life { TIME } else { Duration::from_millis(500) };
         let elected = |metrics: &Metrics| metrics.current_leader == Some(1);

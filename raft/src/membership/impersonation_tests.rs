@@ -14,7 +14,7 @@ use serde::Serialize;
 use serde_json::json;
 
 use super::join::JOIN;
-use crate::identity::Identity;
+use crate::identity::NodeIdentity;
 use crate::network::raft_client::{APPEND, PRE_VOTE, TRANSFER, VOTE};
 use crate::replica::Replica;
 use crate::replica_for_tests;
@@ -37,7 +37,7 @@ fn tag(id: u64) -> NodeTag {
 async fn two() -> Two {
     let dir = tempfile::tempdir().unwrap();
     let secret = ClusterSecret::from_text("0123456789abcdef0123456789abcdef").unwrap();
-    let (identity, _) = Identity::init(dir.path(), 1, true, &secret).unwrap();
+    let (identity, _) = NodeIdentity::init(dir.path(), 1, true, &secret).unwrap();
     let me = NodeTag::from(&identity);
     let replica = Replica::start(replica_for_tests::options(dir.path(), identity, &secret)).await.unwrap();
     let founded = |view: &std::sync::Arc<crate::View>| view.ledger.cluster_id().is_some();

@@ -1,7 +1,7 @@
 //! Joining: a node sends requests until the ledger contains it with its current data.
 //!
 //! It asks the leader if it knows one, otherwise every known address, and follows redirects. It repeats this
-//! for ever, with random pauses. The same request tells the cluster that a member has a new address, and
+//! for ever, with random backoff. The same request tells the cluster that a member has a new address, and
 //! tells a node that it was removed.
 
 use std::sync::Arc;
@@ -16,7 +16,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::network::hello::Hello;
 use crate::replica_inner::{Fatal, ReplicaInner};
-use crate::write::forward::Way;
+use crate::write::forward::LeaderRoute;
 
 /// Path of a request to join.
 pub(crate) const JOIN: &str = "/peer/v2/join";
@@ -24,20 +24,20 @@ pub(crate) const JOIN: &str = "/peer/v2/join";
 /// Path on which a node is notified of its removal.
 pub(crate) const REMOVED: &str = "/peer/v2/removed";
 
-/// Redirects followed before the next pause.
+/// Redirects followed before the next backoff.
 const HOPS_MAX: usize = 4;
 
 /// Time limit of one request.
-const ASK_TIME: Duration = Duration::from_secs(3);
+const ATTEMPT_TIME: Duration = Duration::from_secs(3);
 
 /// Time for which a founder waits for a node that reports an existing cluster.
 const HELLO_TIME: Duration = Duration::from_secs(1);
 
 /// Interval at which a founder that is alone searches for an earlier cluster.
-const LOOK_PAUSE: Duration = Duration::from_secs(2);
+const CHECK_INTERVAL: Duration = Duration::from_secs(2);
 
-/// The shortest pause between two attempts, as a part of the longest.
-const PAUSE_PART: u32 = 8;
+/// The shortest backoff between two attempts, as a part of the longest.
+const BACKOFF_MIN_DIVISOR: u32 = 8;
 
 /// Time to wait for the log after the cluster accepted the node.
 const ARRIVAL_TIME: Duration = Duration::from_secs(2);
@@ -60,7 +60,7 @@ struct JoinRequest {
 }
 
 /// Result of one attempt.
-enum Asked {
+enum JoinOutcome {
     Yes,
     Removed,
     /// Refused for good: this node has the secret of another cluster, or an unauthenticated peer claims so.
@@ -79,21 +79,21 @@ pub(crate) async fn run(core: Arc<ReplicaInner>) {
         if is_known(&core) && wait_for_leader(&core).await {
             continue;
         }
-        match ask(&core).await {
-            Asked::Yes => {
+        match attempt(&core).await {
+            JoinOutcome::Yes => {
                 set_problem(&core, None);
                 let begin_ms = core.clock.uptime_ms();
                 while !is_settled(&core) && core.clock.since(begin_ms) < ARRIVAL_TIME {
                     tokio::time::sleep(core.timing.heartbeat).await;
                 }
             }
-            Asked::Removed => return core.accept_removal(),
-            Asked::Never(problem) if !core.identity.has_voted() => {
+            JoinOutcome::Removed => return core.accept_removal(),
+            JoinOutcome::Never(problem) if !core.identity.has_voted() => {
                 return core.fail(Fatal::WrongSecret(problem));
             }
-            Asked::Never(problem) | Asked::No(problem) => {
+            JoinOutcome::Never(problem) | JoinOutcome::No(problem) => {
                 note_problem(&core, problem);
-                pause(&core).await;
+                backoff(&core).await;
             }
         }
     }
@@ -130,89 +130,91 @@ fn note_problem(core: &ReplicaInner, problem: String) {
     }
 }
 
-async fn pause(core: &ReplicaInner) {
-    let longest = core.timing.join_pause;
-    let shortest = longest / PAUSE_PART;
+async fn backoff(core: &ReplicaInner) {
+    let longest = core.timing.join_backoff;
+    let shortest = longest / BACKOFF_MIN_DIVISOR;
     let chance = u32::from(random::bytes::<1>()[0]);
     tokio::time::sleep(shortest + (longest - shortest) * chance / 255).await;
 }
 
-async fn ask(core: &ReplicaInner) -> Asked {
+async fn attempt(core: &ReplicaInner) -> JoinOutcome {
     if core.is_leader() {
-        return ask_here(core).await;
+        return attempt_locally(core).await;
     }
     let group = core.view().ledger.group();
     let (claim, returning, lost) =
         (core.claim.clone(), core.identity.has_voted(), core.started_as.lost.clone());
     let body = to_body(&JoinRequest { claim, returning, lost, group });
     let leader = core.leader().map(|leader| leader.target());
-    let strangers = core.join.iter().cloned().chain(core.book.strangers(core.id()));
-    let targets = leader.into_iter().chain(strangers.map(|address| Target { address, node: None }));
+    let foreign = core.join.iter().cloned().chain(core.book.foreign(core.id()));
+    let targets = leader.into_iter().chain(foreign.map(|address| Target { address, node: None }));
     let mut problems = Vec::new();
     for target in targets {
-        match ask_along(core, target, &body).await {
-            Asked::No(problem) if !problems.contains(&problem) => problems.push(problem),
-            Asked::No(_) => {}
+        match attempt_at(core, target, &body).await {
+            JoinOutcome::No(problem) if !problems.contains(&problem) => problems.push(problem),
+            JoinOutcome::No(_) => {}
             other => return other,
         }
     }
     if problems.is_empty() {
         problems.push("the configuration names no other node".to_owned());
     }
-    Asked::No(problems.join("; "))
+    JoinOutcome::No(problems.join("; "))
 }
 
 /// The leader itself moved, or was removed while it led.
-async fn ask_here(core: &ReplicaInner) -> Asked {
+async fn attempt_locally(core: &ReplicaInner) -> JoinOutcome {
     if core.view().ledger.cluster_id().is_none() {
-        return Asked::No("the cluster is being formed".to_owned());
+        return JoinOutcome::No("the cluster is being formed".to_owned());
     }
     let command = Command::PutMember { node: core.id(), claim: core.claim.clone(), returning: true };
-    match core.propose_here(command, ASK_TIME).await {
+    match core.propose_here(command, ATTEMPT_TIME).await {
         Ok(written) => match written.receipt.into_result() {
-            Ok(()) => Asked::Yes,
-            Err(reason) => Asked::No(reason.to_string()),
+            Ok(()) => JoinOutcome::Yes,
+            Err(reason) => JoinOutcome::No(reason.to_string()),
         },
-        _ => Asked::No("this node is no longer the leader".to_owned()),
+        _ => JoinOutcome::No("this node is no longer the leader".to_owned()),
     }
 }
 
-async fn ask_along(core: &ReplicaInner, target: Target, body: &Bytes) -> Asked {
+async fn attempt_at(core: &ReplicaInner, target: Target, body: &Bytes) -> JoinOutcome {
     let mut helper = None;
-    let mut way = Way::Direct(target);
+    let mut route = LeaderRoute::Direct(target);
     for _ in 0..HOPS_MAX {
-        match core.post_along(&way, JOIN, body.clone(), ASK_TIME).await {
-            Ok(_) => return Asked::Yes,
-            Err(error) if error.code() == Some("removed") => return Asked::Removed,
+        match core.post_to_leader(&route, JOIN, body.clone(), ATTEMPT_TIME).await {
+            Ok(_) => return JoinOutcome::Yes,
+            Err(error) if error.code() == Some("removed") => return JoinOutcome::Removed,
             Err(PeerError::Refused { refusal: PeerRefusal { leader: Some(leader), .. }, .. }) => {
-                let Way::Direct(before) = std::mem::replace(&mut way, Way::Direct(leader.target())) else {
+                let LeaderRoute::Direct(before) =
+                    std::mem::replace(&mut route, LeaderRoute::Direct(leader.target()))
+                else {
                     continue;
                 };
                 helper = Some(before);
             }
-            // The leader does not answer this node, but the member that named it may reach it.
+            // The leader does not respond to this node, but the member that named it may reach it.
             Err(PeerError::Unreachable { .. } | PeerError::Lost { .. }) if helper.is_some() => {
-                way = helper.take().map_or(way, Way::Through);
+                route = helper.take().map_or(route, LeaderRoute::Via);
             }
-            Err(error) if is_stranger(&error) => return Asked::Never(error.to_string()),
-            Err(error) => return Asked::No(error.to_string()),
+            Err(error) if is_unknown(&error) => return JoinOutcome::Never(error.to_string()),
+            Err(error) => return JoinOutcome::No(error.to_string()),
         }
     }
-    Asked::No(format!("the leader keeps changing ({HOPS_MAX} nodes asked)"))
+    JoinOutcome::No(format!("the leader keeps changing ({HOPS_MAX} nodes asked)"))
 }
 
 /// Whether the other side reports that this node lacks the cluster's secret.
-fn is_stranger(error: &PeerError) -> bool {
+fn is_unknown(error: &PeerError) -> bool {
     matches!(error, PeerError::Unproven { code, .. } if code == "other_cluster" || code == "wrong_secret")
 }
 
 /// Sends the request to every node with a known address.
 async fn greet(core: &ReplicaInner) -> Vec<(String, Hello)> {
-    let asked =
-        core.book.strangers(core.id()).into_iter().chain(core.join.iter().cloned()).map(|address| async {
+    let outcome =
+        core.book.foreign(core.id()).into_iter().chain(core.join.iter().cloned()).map(|address| async {
             Some((address.clone(), core.greet(Target { address, node: None }, HELLO_TIME).await?))
         });
-    futures_util::future::join_all(asked).await.into_iter().flatten().collect()
+    futures_util::future::join_all(outcome).await.into_iter().flatten().collect()
 }
 
 /// Before a founder forms a cluster: whether a configured node already belongs to one. In that case this node
@@ -233,7 +235,7 @@ pub(crate) async fn look_for_the_first_group(core: Arc<ReplicaInner>) {
             core.fail(Fatal::SecondGroup { node, cluster_id, elsewhere });
             return;
         }
-        tokio::time::sleep(LOOK_PAUSE).await;
+        tokio::time::sleep(CHECK_INTERVAL).await;
     }
 }
 
@@ -249,7 +251,7 @@ fn yields(ours: &Hello, theirs: &Hello) -> bool {
 impl ReplicaInner {
     pub(crate) fn hello(&self) -> Hello {
         let (view, metrics) = (self.view(), self.metrics());
-        let (leader, leads) = self.word_of_leader();
+        let (leader, leads) = self.leader_hint();
         Hello {
             founded: view.ledger.cluster_id().is_some(),
             group: view.ledger.group(),
@@ -288,7 +290,7 @@ impl ReplicaInner {
             return Ok(to_body(&()));
         }
         let command = Command::PutMember { node, claim, returning };
-        let written = self.propose_here(command, ASK_TIME).await.map_err(|error| self.refuse(&error))?;
+        let written = self.propose_here(command, HELLO_TIME).await.map_err(|error| self.refuse(&error))?;
         match written.receipt.into_result() {
             Ok(()) => Ok(to_body(&())),
             Err(Reason::OtherIncarnation { known, .. }) if lost.contains(&known) => {
@@ -301,11 +303,11 @@ impl ReplicaInner {
     /// Removes a member whose store was lost. The request comes from its new incarnation, which has the
     /// cluster's secret and found the damage itself. That one is accepted with its next request.
     async fn replace(&self, new: NodeTag, lost: Incarnation) -> PeerReply {
-        let not_yet = |why: String| Err(PeerRefusal::new(StatusCode::CONFLICT, "not_yet", why));
+        let not_yet = |reason: String| Err(PeerRefusal::new(StatusCode::CONFLICT, "not_yet", reason));
         // The new incarnation has the lock of the directory, so the process of the lost one has ended. If the
         // remaining nodes could not decide without it, it stays until they can.
         let removing = self.remove(new.id, true, true);
-        match tokio::time::timeout(ASK_TIME / 2, removing).await {
+        match tokio::time::timeout(HELLO_TIME / 2, removing).await {
             Err(_) => not_yet("the lost node is being removed; try again".to_owned()),
             Ok(Ok(())) => {
                 tracing::warn!(

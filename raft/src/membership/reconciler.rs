@@ -1,8 +1,9 @@
 //! Brings the membership of the log in line with the ledger, on the leader.
 //!
 //! Each round gathers facts, asks [`plan`] for one step and takes it. A failed step is repeated in a later
-//! round, after growing pauses; rounds also finish what a former leader began. The pauses matter because
-//! every answered heartbeat starts a round. Runs on every node and does nothing where the node does not lead.
+//! round, with exponential backoff; rounds also finish what a former leader began. The backoff matters
+//! because every answered heartbeat starts a round. Runs on every node and does nothing where the node does
+//! not lead.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -20,12 +21,12 @@ use crate::replica_inner::{ReplicaInner, Since};
 use crate::types::{MemberNode, Metrics};
 
 /// Changes arrive in bursts; rounds are not worthwhile more often than this.
-const ROUND_PAUSE: Duration = Duration::from_millis(20);
+const ROUND_INTERVAL: Duration = Duration::from_millis(20);
 
 /// The longest one step may take: a change of voters commits two entries.
 const STEP_TIME: Duration = Duration::from_secs(10);
 
-/// The longest pause before a step that failed is taken again.
+/// The longest backoff before a step that failed is taken again.
 const RETRY_MAX: Duration = Duration::from_secs(4);
 
 /// Time for attempts to notify a node of its removal.
@@ -55,8 +56,8 @@ impl Memory {
     /// Whether `step` has failed so short a time ago that it has to wait.
     fn has_to_wait(&self, step: Option<&Step>, now_ms: u64, first: Duration) -> bool {
         self.last.as_ref().is_some_and(|last| {
-            let pause = first.saturating_mul(1 << last.failures.saturating_sub(1).min(16)).min(RETRY_MAX);
-            last.failures > 0 && last.step.as_ref() == step && now_ms < last.failed_ms + millis(pause)
+            let backoff = first.saturating_mul(1 << last.failures.saturating_sub(1).min(16)).min(RETRY_MAX);
+            last.failures > 0 && last.step.as_ref() == step && now_ms < last.failed_ms + millis(backoff)
         })
     }
 
@@ -98,7 +99,7 @@ pub(crate) async fn run(core: Arc<ReplicaInner>) {
             changed = metrics.changed() => if changed.is_err() { return },
             changed = view.changed() => if changed.is_err() { return },
         }
-        tokio::time::sleep(ROUND_PAUSE).await;
+        tokio::time::sleep(ROUND_INTERVAL).await;
     }
 }
 
@@ -155,7 +156,7 @@ async fn take(core: &Arc<ReplicaInner>, metrics: &Metrics, facts: &Facts, step: 
             let nothing = ChangeMembers::AddVoterIds(BTreeSet::new());
             change(core, nothing).await
         }
-        Step::HandOver(to) => {
+        Step::TransferLeader(to) => {
             core.raft.trigger().transfer_leader(to).await.map_err(|error| error.to_string())?;
             let left = |metrics: &Metrics| metrics.current_leader != Some(core.id());
             core.wait(core.timing.silence(), left)
@@ -245,10 +246,10 @@ pub(crate) fn gather(core: &ReplicaInner, metrics: &Metrics, is_forming: bool) -
     }
 }
 
-/// Time since a node last answered this leader.
+/// Time since a node last responded to this leader.
 pub(crate) fn silent_for(metrics: &Metrics, node: NodeId) -> Option<Duration> {
-    let answered = metrics.heartbeat.as_ref()?.get(&node)?.as_ref()?;
-    Some(answered.elapsed())
+    let responded = metrics.heartbeat.as_ref()?.get(&node)?.as_ref()?;
+    Some(responded.elapsed())
 }
 
 /// Number of entries that a node is behind this leader.

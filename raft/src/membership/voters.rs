@@ -51,7 +51,7 @@ pub(crate) enum Step {
     /// Finish a change of voters that was interrupted.
     Finish,
     /// Hand the leadership to another voter.
-    HandOver(NodeId),
+    TransferLeader(NodeId),
     /// Change the voters.
     Vote(BTreeSet<NodeId>),
     /// Stop sending the log to a node.
@@ -64,7 +64,7 @@ impl fmt::Display for Step {
     fn fmt(&self, out: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Step::Finish => write!(out, "finishing an interrupted change of the voting nodes"),
-            Step::HandOver(node) => write!(out, "making node {node} the leader"),
+            Step::TransferLeader(node) => write!(out, "making node {node} the leader"),
             Step::Vote(nodes) => write!(out, "changing the voting nodes to {:?}", Vec::from_iter(nodes)),
             Step::Forget(node) => write!(out, "stopping replication to node {node}"),
             Step::Learn(node) => write!(out, "starting replication to node {node}"),
@@ -88,7 +88,7 @@ pub(crate) fn plan(facts: &Facts) -> Option<Step> {
     };
     let must_go = facts.wanted.get(&facts.me).is_none_or(|me| me.draining);
     if must_go && let Some(successor) = successor(facts, voters) {
-        return Some(Step::HandOver(successor));
+        return Some(Step::TransferLeader(successor));
     }
     let desired = desired_voters(facts, voters);
     // A change that the living cannot finish stops every write until the silent are back.
@@ -98,8 +98,8 @@ pub(crate) fn plan(facts: &Facts) -> Option<Step> {
     let is_member = |node: &NodeId| {
         facts.wanted.get(node).is_some_and(|wanted| facts.nodes.get(node) == Some(&wanted.incarnation))
     };
-    if let Some(stranger) = facts.nodes.keys().find(|node| !is_member(node) && !voters.contains(node)) {
-        return Some(Step::Forget(*stranger));
+    if let Some(unknown) = facts.nodes.keys().find(|node| !is_member(node) && !voters.contains(node)) {
+        return Some(Step::Forget(*unknown));
     }
     facts.wanted.keys().find(|node| !facts.nodes.contains_key(node)).map(|node| Step::Learn(*node))
 }
@@ -298,14 +298,14 @@ mod tests {
     }
 
     #[test]
-    fn a_dead_voter_is_swapped_for_a_ready_standby_and_never_dropped_without_one() {
+    fn a_dead_voter_is_swapped_for_a_ready_learner_and_never_dropped_without_one() {
         let mut group = facts(&[1, 2, 3], &[4]);
         group.health.insert(2, QUIET);
         assert_eq!(plan(&group), None, "30 s have not passed");
         group.health.insert(2, DEAD);
         assert_eq!(plan(&group), vote(&[1, 3, 4]));
         group.health.insert(4, Health { lag: Some(9_999), ..HEALTHY });
-        assert_eq!(plan(&group), None, "the standby is not ready");
+        assert_eq!(plan(&group), None, "the learner is not ready");
         let mut group = facts(&[1, 2, 3], &[]);
         group.health.insert(2, DEAD);
         group.health.insert(3, DEAD);
@@ -344,14 +344,14 @@ mod tests {
         let mut group = facts(&[1, 2, 3], &[4]);
         group.health.insert(2, Health { lag: Some(3), ..HEALTHY });
         group.wanted.insert(1, Wanted { incarnation: inc(1), draining: true });
-        assert_eq!(plan(&group), Some(Step::HandOver(3)));
+        assert_eq!(plan(&group), Some(Step::TransferLeader(3)));
         group.wanted.insert(3, Wanted { incarnation: inc(3), draining: true });
-        assert_eq!(plan(&group), Some(Step::HandOver(2)));
+        assert_eq!(plan(&group), Some(Step::TransferLeader(2)));
         group.health.insert(2, DEAD);
-        assert_ne!(plan(&group), Some(Step::HandOver(2)), "never to the dead");
+        assert_ne!(plan(&group), Some(Step::TransferLeader(2)), "never to the dead");
         let mut group = facts(&[1, 2, 3], &[]);
         group.wanted.remove(&1);
-        assert_eq!(plan(&group), Some(Step::HandOver(2)));
+        assert_eq!(plan(&group), Some(Step::TransferLeader(2)));
     }
 
     #[test]

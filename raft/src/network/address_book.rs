@@ -41,7 +41,7 @@ impl AddressBook {
     }
 
     /// All addresses that a node that searches its cluster may ask, each once.
-    pub(crate) fn strangers(&self, me: NodeId) -> Vec<String> {
+    pub(crate) fn foreign(&self, me: NodeId) -> Vec<String> {
         let view = Arc::clone(&self.view.borrow());
         let members = view.ledger.members().iter().map(|(id, member)| (*id, member.peer_address.clone()));
         let mut all: Vec<String> = Vec::new();

@@ -1,13 +1,13 @@
-//! The question that a node asks others before it knows more: to which group do you belong, and who leads it?
+//! The first request of a node to the others: to which group do you belong, and who leads it?
 
 use erlmcp_ledger::Incarnation;
 use erlmcp_peer::LeaderHint;
 use serde::{Deserialize, Serialize};
 
-/// Path of the question.
+/// Path of the server request.
 pub(crate) const HELLO: &str = "/peer/v2/hello";
 
-/// The answer to [`HELLO`].
+/// The response to [`HELLO`].
 #[derive(Debug, Default, Serialize, Deserialize)]
 pub(crate) struct Hello {
     /// It belongs to a founded group.
@@ -17,7 +17,7 @@ pub(crate) struct Hello {
     pub(crate) members: usize,
     #[serde(default)]
     pub(crate) applied: u64,
-    /// The term of the node that answers.
+    /// The term of the responding node.
     #[serde(default)]
     pub(crate) term: u64,
     /// The leader with which it had recent contact.

@@ -1,5 +1,5 @@
-//! The time since a majority last answered the leader, and the log index that a node must apply to be up to
-//! date.
+//! The time since a majority last responded to the leader, and the log index that a node must apply to be up
+//! to date.
 //!
 //! A leader knows this by itself and sends it with every heartbeat. A leader that is cut off continues to
 //! send heartbeats, so receiving them proves nothing. The value of an earlier leader is kept, so a change of
@@ -23,42 +23,42 @@ pub(crate) struct Heartbeat<'a> {
     #[serde(flatten)]
     pub(crate) message: &'a AppendEntriesRequest<TypeConfig>,
     #[serde(flatten)]
-    pub(crate) word: MajorityWord,
+    pub(crate) report: QuorumReport,
 }
 
 /// The leader's report about its majority.
 #[derive(Debug, Clone, Copy, Default, Serialize, Deserialize)]
-pub(crate) struct MajorityWord {
-    /// Time since its last answer; `None` if this leader has had none.
+pub(crate) struct QuorumReport {
+    /// Time since its last response; `None` if this leader has had none.
     #[serde(default)]
     majority_ms: Option<u64>,
 }
 
 /// Knowledge of this process.
 #[derive(Debug)]
-pub(crate) struct Majority {
+pub(crate) struct QuorumContact {
     clock: PeerClock,
-    /// When a majority last answered its leader, in milliseconds of our clock; 0 is never.
-    answered_ms: AtomicU64,
+    /// When a majority last responded to its leader, in milliseconds of our clock; 0 is never.
+    responded_ms: AtomicU64,
     /// This node leads and votes alone: it is its own majority.
     is_alone: AtomicBool,
     /// Committed index when this node first had contact with a leader that knows it.
     begin: OnceLock<u64>,
 }
 
-impl Majority {
+impl QuorumContact {
     pub(crate) fn new(clock: PeerClock) -> Self {
-        let (answered_ms, is_alone) = (AtomicU64::new(0), AtomicBool::new(false));
-        Self { clock, answered_ms, is_alone, begin: OnceLock::new() }
+        let (responded_ms, is_alone) = (AtomicU64::new(0), AtomicBool::new(false));
+        Self { clock, responded_ms, is_alone, begin: OnceLock::new() }
     }
 
-    /// Time since a majority last answered its leader.
+    /// Time since a majority last responded to its leader.
     pub(crate) fn silent_ms(&self) -> Option<u64> {
         if self.is_alone.load(Ordering::Relaxed) {
             return Some(0);
         }
-        let answered = self.answered_ms.load(Ordering::Relaxed);
-        (answered > 0).then(|| self.clock.uptime_ms().saturating_sub(answered))
+        let responded = self.responded_ms.load(Ordering::Relaxed);
+        (responded > 0).then(|| self.clock.uptime_ms().saturating_sub(responded))
     }
 
     /// The log index that this node must apply to be up to date after its start; `None` until a leader has
@@ -67,8 +67,8 @@ impl Majority {
         self.begin.get().copied()
     }
 
-    pub(crate) fn word(&self) -> MajorityWord {
-        MajorityWord { majority_ms: self.silent_ms() }
+    pub(crate) fn report(&self) -> QuorumReport {
+        QuorumReport { majority_ms: self.silent_ms() }
     }
 
     /// Updates the values from our own core, while this node leads.
@@ -77,29 +77,29 @@ impl Majority {
         let mut voters = metrics.membership_config.membership().voter_ids();
         let is_alone = is_leader && voters.next() == Some(id) && voters.next().is_none();
         if self.is_alone.swap(is_alone, Ordering::Relaxed) || is_alone {
-            self.note_answer(0);
+            self.note_response(0);
         }
         if !is_leader {
             return;
         }
-        if let Some(answered) = &metrics.last_quorum_acked {
-            self.note_answer(millis(answered.elapsed()));
+        if let Some(responded) = &metrics.last_quorum_acked {
+            self.note_response(millis(responded.elapsed()));
         }
         self.note_committed(metrics.current_term, metrics.cluster_committed.as_ref());
     }
 
     /// Updates the values from the leader that this node follows.
-    pub(crate) fn note_word(&self, vote: &Vote, committed: Option<&LogId>, word: MajorityWord) {
-        if let Some(ago_ms) = word.majority_ms {
-            self.note_answer(ago_ms);
+    pub(crate) fn note_report(&self, vote: &Vote, committed: Option<&LogId>, report: QuorumReport) {
+        if let Some(ago_ms) = report.majority_ms {
+            self.note_response(ago_ms);
         }
         self.note_committed(vote.leader_id().term(), committed);
     }
 
-    /// A majority answered its leader `ago_ms` ago.
-    pub(crate) fn note_answer(&self, ago_ms: u64) {
+    /// A majority responded to its leader `ago_ms` ago.
+    pub(crate) fn note_response(&self, ago_ms: u64) {
         let at_ms = self.clock.uptime_ms().saturating_sub(ago_ms);
-        self.answered_ms.fetch_max(at_ms, Ordering::Relaxed);
+        self.responded_ms.fetch_max(at_ms, Ordering::Relaxed);
     }
 
     /// A leader knows the committed index once an entry of its own term is committed.
@@ -119,9 +119,9 @@ mod tests {
     }
 
     #[test]
-    fn the_newest_answer_counts_and_none_is_never() {
-        let majority = Majority::new(PeerClock::start());
-        let say = |majority_ms| majority.note_word(&Vote::new(1, 1), None, MajorityWord { majority_ms });
+    fn the_newest_response_counts_and_none_is_never() {
+        let majority = QuorumContact::new(PeerClock::start());
+        let say = |majority_ms| majority.note_report(&Vote::new(1, 1), None, QuorumReport { majority_ms });
         assert_eq!(majority.silent_ms(), None);
         say(None);
         assert_eq!(majority.silent_ms(), None, "a leader that knows nothing tells nothing");
@@ -130,17 +130,17 @@ mod tests {
             std::thread::yield_now();
         }
         say(Some(0));
-        let newest = majority.answered_ms.load(Ordering::Relaxed);
+        let newest = majority.responded_ms.load(Ordering::Relaxed);
         say(Some(2));
-        assert_eq!(majority.answered_ms.load(Ordering::Relaxed), newest, "an older answer is no news");
+        assert_eq!(majority.responded_ms.load(Ordering::Relaxed), newest, "an older response is no news");
         assert!(majority.silent_ms().is_some());
     }
 
     #[test]
     fn a_leader_reports_the_committed_index_after_its_own_commit_and_the_first_report_counts() {
-        let majority = Majority::new(PeerClock::start());
+        let majority = QuorumContact::new(PeerClock::start());
         let say = |committed: Option<LogId>| {
-            majority.note_word(&Vote::new(3, 1), committed.as_ref(), MajorityWord::default());
+            majority.note_report(&Vote::new(3, 1), committed.as_ref(), QuorumReport::default());
         };
         say(None);
         say(Some(log_id(2, 40)));
@@ -158,13 +158,13 @@ mod tests {
             entries: vec![],
             leader_commit: Some(log_id(3, 44)),
         };
-        let heartbeat = Heartbeat { message: &message, word: MajorityWord { majority_ms: Some(7) } };
+        let heartbeat = Heartbeat { message: &message, report: QuorumReport { majority_ms: Some(7) } };
         let text = serde_json::to_vec(&heartbeat).unwrap();
         let read: AppendEntriesRequest<TypeConfig> = serde_json::from_slice(&text).unwrap();
         assert_eq!((read.vote, read.leader_commit), (message.vote, message.leader_commit));
-        let word: MajorityWord = serde_json::from_slice(&text).unwrap();
-        assert_eq!(word.majority_ms, Some(7));
+        let report: QuorumReport = serde_json::from_slice(&text).unwrap();
+        assert_eq!(report.majority_ms, Some(7));
         let plain = serde_json::to_vec(&message).unwrap();
-        assert_eq!(serde_json::from_slice::<MajorityWord>(&plain).unwrap().majority_ms, None);
+        assert_eq!(serde_json::from_slice::<QuorumReport>(&plain).unwrap().majority_ms, None);
     }
 }

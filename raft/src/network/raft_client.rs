@@ -27,7 +27,7 @@ use serde::{Deserialize, Serialize};
 use serde_json::value::RawValue;
 
 use super::address_book::AddressBook;
-use super::quorum::{Heartbeat, Majority};
+use super::quorum::{Heartbeat, QuorumContact};
 use crate::types::{MemberNode, Snapshot, SnapshotMeta, TypeConfig, Vote};
 
 /// Paths of openraft's messages; the version is in the path.
@@ -58,7 +58,7 @@ pub(crate) struct Network {
     pub(crate) book: AddressBook,
     pub(crate) append_time: Duration,
     pub(crate) acknowledged: Acknowledged,
-    pub(crate) majority: Arc<Majority>,
+    pub(crate) majority: Arc<QuorumContact>,
 }
 
 /// Up to where each member acknowledged the log of this leader, in one term.
@@ -144,14 +144,14 @@ impl RaftPeer {
         let addresses = self.network.book.addresses(tag, &self.node.peer_address);
         let address = addresses.get(self.turn % addresses.len().max(1)).cloned();
         let address = address.ok_or_else(|| Unreachable::from_string("no address is known"))?;
-        let answer = client.post(&Target { address, node: Some(tag) }, channel, path, body, timeout).await;
-        let answer = answer.inspect_err(|_| self.turn += 1).map_err(|error| match error {
+        let response = client.post(&Target { address, node: Some(tag) }, channel, path, body, timeout).await;
+        let response = response.inspect_err(|_| self.turn += 1).map_err(|error| match error {
             PeerError::Lost { .. } => Timeout { action, id: client.me().id, target: tag.id, timeout }.into(),
             // Refused or unreachable: wait before the next attempt.
             _ => Failure::from(Unreachable::new(&error)),
         })?;
-        client.note_raft_answer(self.id);
-        serde_json::from_slice(&answer).map_err(|error| NetworkError::new(&error).into())
+        client.note_raft_response(self.id);
+        serde_json::from_slice(&response).map_err(|error| NetworkError::new(&error).into())
     }
 }
 
@@ -170,11 +170,11 @@ impl RaftNetworkV2<TypeConfig> for RaftPeer {
         // The acknowledged index before this message was sent: an older message may be answered late.
         let (tag, vote) = (self.node.tag(self.id), rpc.vote);
         let acknowledged = self.network.acknowledged.of(tag, vote);
-        let heartbeat = || Heartbeat { message: &rpc, word: self.network.majority.word() };
+        let heartbeat = || Heartbeat { message: &rpc, report: self.network.majority.report() };
         let body = if rpc.entries.is_empty() { to_body(&heartbeat()) } else { to_body(&rpc) };
-        let answer = self.call(RPCTypes::AppendEntries, APPEND, body, time).await?;
+        let response = self.call(RPCTypes::AppendEntries, APPEND, body, time).await?;
         let before = rpc.prev_log_id.map(|log_id| log_id.index());
-        match &answer {
+        match &response {
             AppendEntriesResponse::Success => {
                 if let Some(index) = rpc.entries.last().map(|entry| entry.log_id.index()).or(before) {
                     self.network.acknowledged.note(tag, vote, index);
@@ -197,7 +197,7 @@ impl RaftNetworkV2<TypeConfig> for RaftPeer {
             }
             _ => {}
         }
-        Ok(answer)
+        Ok(response)
     }
 
     async fn vote(

@@ -12,21 +12,21 @@ use tokio::sync::oneshot;
 use tokio_util::sync::CancellationToken;
 
 /// Time to wait before the next attempt on a full disk.
-const FULL_PAUSE: Duration = Duration::from_millis(250);
+const FULL_BACKOFF: Duration = Duration::from_millis(250);
 
 /// Repeats until the disk has space.
 #[derive(Clone)]
-pub(crate) struct Room {
+pub(crate) struct DiskSpace {
     /// Cancelled when the replica stops, so that nothing waits for a full disk then.
     closing: CancellationToken,
 }
 
-impl Room {
+impl DiskSpace {
     pub(crate) fn new(closing: CancellationToken) -> Self {
         Self { closing }
     }
 
-    /// Repeats `write` like [`Room::wait`], then waits until it is on the disk.
+    /// Repeats `write` like [`DiskSpace::wait`], then waits until it is on the disk.
     pub(crate) async fn durably(&self, write: impl Fn(Done) -> Result<(), StorageError>) -> io::Result<()> {
         let attempt = || {
             let (tell, synced) = oneshot::channel();
@@ -45,7 +45,7 @@ impl Room {
             match attempt().await {
                 Err(error) if error.is_retryable() => {
                     tokio::select! {
-                        () = tokio::time::sleep(FULL_PAUSE) => {}
+                        () = tokio::time::sleep(FULL_BACKOFF) => {}
                         () = self.closing.cancelled() => return Err(io::Error::other(error)),
                     }
                 }

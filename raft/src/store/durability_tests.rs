@@ -17,11 +17,11 @@ use openraft::{EntryPayload, RaftLogReader as _, RaftSnapshotBuilder as _, Serve
 use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
 
-use super::disk_full::Room;
+use super::disk_full::DiskSpace;
 use super::log_store::LogStore;
 use super::state_machine::StateMachine;
 use crate::error::{ProposeError, RaftError};
-use crate::identity::{Identity, IdentityKeeper};
+use crate::identity::{IdentityKeeper, NodeIdentity};
 use crate::replica::Replica;
 use crate::replica_for_tests;
 use crate::replica_inner::Fatal;
@@ -53,9 +53,9 @@ fn options(faults: &Faults) -> Options {
 impl Disk {
     fn new() -> Self {
         let dir = tempfile::tempdir().unwrap();
-        let (identity, _) = Identity::init(dir.path(), 1, true, &secret()).unwrap();
+        let (identity, _) = NodeIdentity::init(dir.path(), 1, true, &secret()).unwrap();
         let faults = Faults::none();
-        let store = Store::create(&Identity::store_dir(dir.path()), options(&faults)).unwrap();
+        let store = Store::create(&NodeIdentity::store_dir(dir.path()), options(&faults)).unwrap();
         let (full, is_full) = watch::channel(false);
         store.on_failure(Box::new(move |health| {
             full.send_replace(matches!(health, StoreHealth::DiskFull { .. }));
@@ -66,7 +66,7 @@ impl Disk {
     }
 
     fn machine(&self) -> StateMachine {
-        StateMachine::open(self.store.clone(), Room::new(CancellationToken::new())).unwrap().0
+        StateMachine::open(self.store.clone(), DiskSpace::new(CancellationToken::new())).unwrap().0
     }
 
     /// Waits until the disk holds a sync.
@@ -102,7 +102,7 @@ impl Drop for Disk {
 }
 
 fn log_of(store: &Store, keeper: IdentityKeeper) -> LogStore {
-    LogStore::open(store.clone(), keeper, Room::new(CancellationToken::new())).unwrap()
+    LogStore::open(store.clone(), keeper, DiskSpace::new(CancellationToken::new())).unwrap()
 }
 
 fn log_id(index: u64) -> LogId {
@@ -167,8 +167,8 @@ async fn a_log_continues_after_a_crash_between_the_two_writes_of_a_purge() {
     disk.store.put_meta(MetaKey::Purged, purged, Box::new(|_| ())).unwrap();
     disk.store.clone().close().unwrap();
     let dir = disk.dir.path();
-    let store = Store::open(&Identity::store_dir(dir), options(&disk.faults)).unwrap();
-    let mut log = log_of(&store, IdentityKeeper::new(dir, Identity::open(dir).unwrap()));
+    let store = Store::open(&NodeIdentity::store_dir(dir), options(&disk.faults)).unwrap();
+    let mut log = log_of(&store, IdentityKeeper::new(dir, NodeIdentity::open(dir).unwrap()));
     let state = log.get_log_state().await.unwrap();
     assert_eq!((state.last_purged_log_id, state.last_log_id), (Some(log_id(100)), Some(log_id(100))));
     let (tell, told) = TypeConfig::oneshot();
@@ -240,7 +240,7 @@ async fn an_entry_that_the_store_refuses_is_not_applied() {
 }
 
 async fn start_lonely(dir: &Path) -> Result<Replica, RaftError> {
-    let (identity, _) = Identity::init(dir, 1, true, &secret()).unwrap();
+    let (identity, _) = NodeIdentity::init(dir, 1, true, &secret()).unwrap();
     Replica::start(replica_for_tests::options(dir, identity, &secret())).await
 }
 
@@ -256,8 +256,8 @@ async fn lonely(dir: &Path) -> Replica {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_state_that_ends_before_the_start_of_the_log_is_refused() {
     let dir = tempfile::tempdir().unwrap();
-    Identity::init(dir.path(), 1, true, &secret()).unwrap();
-    let store = Store::create(&Identity::store_dir(dir.path()), options(&Faults::none())).unwrap();
+    NodeIdentity::init(dir.path(), 1, true, &secret()).unwrap();
+    let store = Store::create(&NodeIdentity::store_dir(dir.path()), options(&Faults::none())).unwrap();
     let purged = serde_json::to_vec(&log_id(100)).unwrap();
     store.put_meta(MetaKey::Purged, purged, Box::new(|_| ())).unwrap();
     store.close().unwrap();
@@ -275,7 +275,7 @@ async fn ended_by(at_apply: fn() -> io::Error) -> Fatal {
     });
     set.await.unwrap();
     let fatal = replica.fatal();
-    let command = Command::SetLimit { tenant: None, connections: Some(7) };
+    let command = Command::SetLimit { budget_name: None, connections: Some(7) };
     let handle = replica.handle();
     let proposing = tokio::spawn(async move { handle.propose(command).await });
     let fatal = tokio::time::timeout(PATIENCE, fatal).await.expect("it lives on without a state machine");
@@ -307,7 +307,7 @@ async fn a_command_in_the_log_of_a_core_that_ends_may_have_been_written() {
         futures_util::future::ready(()).boxed()
     });
     set.await.unwrap();
-    let command = Command::SetLimit { tenant: None, connections: Some(7) };
+    let command = Command::SetLimit { budget_name: None, connections: Some(7) };
     let attempt = replica.propose_here(command.clone(), PATIENCE).await;
     assert!(
         matches!(attempt, Err(ProposeError::Unknown { .. })),

@@ -15,7 +15,7 @@ use openraft::{OptionalSend, RaftLogReader};
 use parking_lot::Mutex;
 use serde::de::DeserializeOwned;
 
-use super::disk_full::Room;
+use super::disk_full::DiskSpace;
 use crate::error::RaftError;
 use crate::identity::IdentityKeeper;
 use crate::types::{Entry, LogId, TypeConfig, Vote};
@@ -28,7 +28,7 @@ const MESSAGE_BYTES: usize = 2 * 1024 * 1024;
 pub(crate) struct LogStore {
     store: Store,
     identity: IdentityKeeper,
-    room: Room,
+    space: DiskSpace,
     known: Arc<Mutex<Known>>,
 }
 
@@ -42,7 +42,7 @@ struct Known {
 
 impl LogStore {
     /// Reads the log's ends and the vote.
-    pub(crate) fn open(store: Store, identity: IdentityKeeper, room: Room) -> Result<Self, RaftError> {
+    pub(crate) fn open(store: Store, identity: IdentityKeeper, space: DiskSpace) -> Result<Self, RaftError> {
         let vote: Option<Vote> = read_meta(&store, MetaKey::Vote)?;
         let purged: Option<LogId> = read_meta(&store, MetaKey::Purged)?;
         // A crash between the two writes of a purge leaves a log that ends below its purge mark. The store
@@ -63,7 +63,7 @@ impl LogStore {
             identity.mark_voted()?;
         }
         let known = Arc::new(Mutex::new(Known { vote, purged, last }));
-        Ok(Self { store, identity, room, known })
+        Ok(Self { store, identity, space, known })
     }
 
     /// Whether the log is empty and was never written.
@@ -78,11 +78,11 @@ impl LogStore {
     }
 
     /// Repeats until the disk has space.
-    async fn with_room<T>(
+    async fn with_space<T>(
         &self,
         mut attempt: impl FnMut() -> Result<T, StorageError>,
     ) -> Result<T, io::Error> {
-        self.room.wait(|| std::future::ready(attempt())).await
+        self.space.wait(|| std::future::ready(attempt())).await
     }
 }
 
@@ -128,7 +128,7 @@ impl RaftLogStorage<TypeConfig> for LogStore {
 
     async fn save_vote(&mut self, vote: &Vote) -> Result<(), io::Error> {
         let bytes = serde_json::to_vec(vote)?;
-        self.room.durably(|done| self.store.put_meta(MetaKey::Vote, bytes.clone(), done)).await?;
+        self.space.durably(|done| self.store.put_meta(MetaKey::Vote, bytes.clone(), done)).await?;
         // Everything that this node acknowledges follows a vote, so this one mark covers all of it.
         self.identity.mark_voted().map_err(io::Error::other)?;
         self.known.lock().vote = Some(*vote);
@@ -147,7 +147,7 @@ impl RaftLogStorage<TypeConfig> for LogStore {
             last = Some(entry.log_id);
         }
         let mut callback = Some(callback);
-        self.with_room(|| {
+        self.with_space(|| {
             // The store takes the callback even when it refuses, so it is handed over inside a slot that
             // survives.
             let slot = Arc::new(Mutex::new(callback.take()));
@@ -173,7 +173,7 @@ impl RaftLogStorage<TypeConfig> for LogStore {
 
     async fn truncate_after(&mut self, last_log_id: Option<LogId>) -> Result<(), io::Error> {
         let from = last_log_id.map_or(0, |last| last.index() + 1);
-        self.room.durably(|done| self.store.truncate_from(from, done)).await?;
+        self.space.durably(|done| self.store.truncate_from(from, done)).await?;
         let mut known = self.known.lock();
         known.last = known.last.min(last_log_id).max(known.purged);
         Ok(())
@@ -182,8 +182,8 @@ impl RaftLogStorage<TypeConfig> for LogStore {
     async fn purge(&mut self, log_id: LogId) -> Result<(), io::Error> {
         let bytes = serde_json::to_vec(&log_id)?;
         // Ordered before the purge on disk; neither has to be waited for.
-        self.with_room(|| self.store.put_meta(MetaKey::Purged, bytes.clone(), Box::new(|_| ()))).await?;
-        self.with_room(|| self.store.purge_to(log_id.index())).await?;
+        self.with_space(|| self.store.put_meta(MetaKey::Purged, bytes.clone(), Box::new(|_| ()))).await?;
+        self.with_space(|| self.store.purge_to(log_id.index())).await?;
         let mut known = self.known.lock();
         known.purged = Some(log_id);
         known.last = known.last.max(Some(log_id));
@@ -236,7 +236,7 @@ mod tests {
     use tokio_util::sync::CancellationToken;
 
     use super::*;
-    use crate::identity::Identity;
+    use crate::identity::NodeIdentity;
     use crate::store::state_machine::StateMachine;
 
     struct OnDisk;
@@ -253,8 +253,8 @@ mod tests {
 
     fn open(dir: &std::path::Path) -> (LogStore, StateMachine) {
         let secret = ClusterSecret::from_text("0123456789abcdef0123456789abcdef").unwrap();
-        let (identity, _) = Identity::init(dir, 1, true, &secret).unwrap();
-        let path = Identity::store_dir(dir);
+        let (identity, _) = NodeIdentity::init(dir, 1, true, &secret).unwrap();
+        let path = NodeIdentity::store_dir(dir);
         let options = || Options { min_free_bytes: 1024, ..Options::default() };
         let store = if Store::exists(&path) {
             Store::open(&path, options())
@@ -263,9 +263,9 @@ mod tests {
         };
         let store = store.unwrap();
         let keeper = IdentityKeeper::new(dir, identity);
-        let room = Room::new(CancellationToken::new());
-        let log = LogStore::open(store.clone(), keeper, room.clone()).unwrap();
-        (log, StateMachine::open(store, room).unwrap().0)
+        let space = DiskSpace::new(CancellationToken::new());
+        let log = LogStore::open(store.clone(), keeper, space.clone()).unwrap();
+        (log, StateMachine::open(store, space).unwrap().0)
     }
 
     #[tokio::test]
@@ -279,9 +279,9 @@ mod tests {
         let vote = Vote::new(7, 1);
         let (mut log, machine) = open(dir.path());
         assert!(log.is_empty());
-        assert!(!Identity::open(dir.path()).unwrap().voted);
+        assert!(!NodeIdentity::open(dir.path()).unwrap().voted);
         log.save_vote(&vote).await.unwrap();
-        assert!(Identity::open(dir.path()).unwrap().voted);
+        assert!(NodeIdentity::open(dir.path()).unwrap().voted);
         drop((log, machine));
         let (mut log, _machine) = open(dir.path());
         assert!(!log.is_empty());
@@ -295,9 +295,9 @@ mod tests {
         let vote = serde_json::to_vec(&Vote::new(7, 1)).unwrap();
         log.store.put_meta(MetaKey::Vote, vote, Box::new(|_| ())).unwrap();
         drop((log, machine));
-        assert!(!Identity::open(dir.path()).unwrap().voted);
+        assert!(!NodeIdentity::open(dir.path()).unwrap().voted);
         let (log, _machine) = open(dir.path());
         assert!(!log.is_empty());
-        assert!(Identity::open(dir.path()).unwrap().voted);
+        assert!(NodeIdentity::open(dir.path()).unwrap().voted);
     }
 }

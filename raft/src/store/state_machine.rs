@@ -18,7 +18,7 @@ use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
 use tokio::sync::watch;
 
-use super::disk_full::Room;
+use super::disk_full::DiskSpace;
 use crate::error::RaftError;
 use crate::types::{LogId, Membership, Snapshot, SnapshotMeta, TypeConfig};
 use crate::view::View;
@@ -47,7 +47,7 @@ const SNAPSHOT_FORMAT: u32 = 1;
 /// The ledger of one node.
 pub(crate) struct StateMachine {
     store: Store,
-    room: Room,
+    space: DiskSpace,
     ledger: Arc<Ledger>,
     applied: Option<LogId>,
     membership: Membership,
@@ -71,7 +71,10 @@ struct SnapshotBody {
 
 impl StateMachine {
     /// Reads the state.
-    pub(crate) fn open(store: Store, room: Room) -> Result<(Self, watch::Receiver<Arc<View>>), RaftError> {
+    pub(crate) fn open(
+        store: Store,
+        space: DiskSpace,
+    ) -> Result<(Self, watch::Receiver<Arc<View>>), RaftError> {
         let entries = store.state()?;
         let mut ledger = BTreeMap::new();
         let mut applied = None;
@@ -95,7 +98,7 @@ impl StateMachine {
         let newest_snapshot = Arc::default();
         let machine = Self {
             store,
-            room,
+            space,
             ledger,
             applied,
             membership,
@@ -130,7 +133,7 @@ impl StateMachine {
             return Err(at_apply());
         }
         let mut writes = Vec::new();
-        let mut answers = Vec::with_capacity(batch.len());
+        let mut responses = Vec::with_capacity(batch.len());
         let ledger = Arc::make_mut(&mut self.ledger);
         for (entry, responder) in batch {
             self.applied = Some(entry.log_id);
@@ -149,12 +152,12 @@ impl StateMachine {
                     Receipt::Done
                 }
             };
-            answers.extend(responder.map(|responder| (responder, receipt)));
+            responses.extend(responder.map(|responder| (responder, receipt)));
         }
         writes.push(write(APPLIED, Some(serde_json::to_string(&self.applied)?)));
-        self.room.wait(|| ready(self.store.apply(writes.clone()))).await?;
+        self.space.wait(|| ready(self.store.apply(writes.clone()))).await?;
         self.publish();
-        for (responder, receipt) in answers {
+        for (responder, receipt) in responses {
             responder.send(receipt);
         }
         Ok(())
@@ -200,7 +203,7 @@ impl RaftStateMachine<TypeConfig> for StateMachine {
     async fn get_snapshot_builder(&mut self) -> SnapshotBuilder {
         SnapshotBuilder {
             store: self.store.clone(),
-            room: self.room.clone(),
+            space: self.space.clone(),
             ledger: Arc::clone(&self.ledger),
             meta: SnapshotMeta { last_log_id: self.applied, last_membership: self.membership.clone() },
             newest: Arc::clone(&self.newest_snapshot),
@@ -216,12 +219,12 @@ impl RaftStateMachine<TypeConfig> for StateMachine {
         let entries = body.ledger.iter().map(|(key, value)| (key.as_str(), value.as_str()));
         let ledger = Ledger::from_entries(entries).map_err(io::Error::other)?;
         // First the file, then the state: after a crash in between, the file is installed again.
-        write_snapshot(&self.store, &self.room, meta, snapshot, &self.newest_snapshot).await?;
+        write_snapshot(&self.store, &self.space, meta, snapshot, &self.newest_snapshot).await?;
         self.ledger = Arc::new(ledger);
         self.applied = meta.last_log_id;
         self.membership = meta.last_membership.clone();
         let entries = self.entries()?;
-        self.room.durably(|done| self.store.replace_state(entries.clone(), done)).await?;
+        self.space.durably(|done| self.store.replace_state(entries.clone(), done)).await?;
         self.publish();
         Ok(())
     }
@@ -240,7 +243,7 @@ impl RaftStateMachine<TypeConfig> for StateMachine {
 /// Builds a snapshot of the ledger as it was at the request.
 pub(crate) struct SnapshotBuilder {
     store: Store,
-    room: Room,
+    space: DiskSpace,
     ledger: Arc<Ledger>,
     meta: SnapshotMeta,
     newest: Arc<Mutex<Option<LogId>>>,
@@ -252,7 +255,7 @@ impl RaftSnapshotBuilder<TypeConfig> for SnapshotBuilder {
     async fn build_snapshot(&mut self) -> Result<Snapshot, io::Error> {
         let body = SnapshotBody { format: SNAPSHOT_FORMAT, ledger: self.ledger.entries() };
         let snapshot = serde_json::to_vec(&body)?;
-        write_snapshot(&self.store, &self.room, &self.meta, snapshot.clone(), &self.newest).await?;
+        write_snapshot(&self.store, &self.space, &self.meta, snapshot.clone(), &self.newest).await?;
         Ok(Snapshot { meta: self.meta.clone(), snapshot })
     }
 }
@@ -260,7 +263,7 @@ impl RaftSnapshotBuilder<TypeConfig> for SnapshotBuilder {
 /// Writes the file, unless a newer one was installed meanwhile.
 async fn write_snapshot(
     store: &Store,
-    room: &Room,
+    space: &DiskSpace,
     meta: &SnapshotMeta,
     body: Vec<u8>,
     newest: &Arc<Mutex<Option<LogId>>>,
@@ -282,7 +285,7 @@ async fn write_snapshot(
         };
         async { tokio::task::spawn_blocking(write).await.unwrap_or_else(|error| Err(ended(&error))) }
     };
-    room.wait(attempt).await
+    space.wait(attempt).await
 }
 
 fn ended(error: &tokio::task::JoinError) -> StorageError {
@@ -351,8 +354,8 @@ mod tests {
         LogId::new(<Leader as openraft::vote::RaftLeaderIdExt>::new_committed(1, 1), index)
     }
 
-    fn room() -> Room {
-        Room::new(tokio_util::sync::CancellationToken::new())
+    fn space() -> DiskSpace {
+        DiskSpace::new(tokio_util::sync::CancellationToken::new())
     }
 
     fn options() -> Options {
@@ -397,7 +400,7 @@ mod tests {
     async fn the_applied_state_survives_a_restart_without_removed_members() {
         let dir = tempfile::tempdir().unwrap();
         let store = Store::create(dir.path(), options()).unwrap();
-        let (mut machine, view) = StateMachine::open(store.clone(), room()).unwrap();
+        let (mut machine, view) = StateMachine::open(store.clone(), space()).unwrap();
         let first = vec![
             (1, EntryPayload::Membership(membership(60))),
             (2, EntryPayload::Normal(found())),
@@ -408,7 +411,7 @@ mod tests {
             if count == 2 {
                 apply(&mut machine, vec![(4, EntryPayload::Membership(membership(2)))]).await;
             }
-            let (mut again, seen) = StateMachine::open(store.clone(), room()).unwrap();
+            let (mut again, seen) = StateMachine::open(store.clone(), space()).unwrap();
             assert_eq!(again.applied_state().await.unwrap(), machine.applied_state().await.unwrap());
             assert_eq!(again.membership.membership().nodes().count(), count);
             assert_eq!(seen.borrow().ledger, view.borrow().ledger);
@@ -420,7 +423,7 @@ mod tests {
     async fn a_snapshot_built_late_does_not_hide_a_newer_one() {
         let dir = tempfile::tempdir().unwrap();
         let store = Store::create(dir.path(), options()).unwrap();
-        let (mut machine, _view) = StateMachine::open(store, room()).unwrap();
+        let (mut machine, _view) = StateMachine::open(store, space()).unwrap();
         apply(&mut machine, vec![(1, EntryPayload::Normal(found()))]).await;
         let mut late = machine.get_snapshot_builder().await;
         apply(&mut machine, vec![(2, EntryPayload::Blank)]).await;

@@ -13,7 +13,7 @@ use crate::error::ProposeError;
 pub struct Committed {
     /// Index in the log.
     pub index: u64,
-    /// Answer of the ledger.
+    /// Response of the ledger.
     pub receipt: Receipt,
 }
 

@@ -1,8 +1,8 @@
 //! Putting a command to the ledger, from any node.
 //!
-//! The leader writes the command; another node sends it there once, by the way that `way` finds. An attempt
-//! that certainly failed is repeated until the time is up. An attempt that may have succeeded, as when the
-//! leader ended before it answered, is repeated only for a command that may be written twice.
+//! The leader writes the command; another node sends it there once, by the route that `forward` finds. An
+//! attempt that certainly failed is repeated until the time is up. An attempt that may have succeeded, as
+//! when the leader ended before it responded, is repeated only for a command that may be written twice.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -16,7 +16,7 @@ use openraft::error::{ClientWriteError, RaftError};
 use tokio::sync::oneshot;
 
 use super::attempt::{Attempt, Committed};
-use super::forward::Way;
+use super::forward::LeaderRoute;
 use crate::error::ProposeError;
 use crate::replica_inner::ReplicaInner;
 use crate::timing::COMMIT_TIME;
@@ -75,13 +75,13 @@ impl ReplicaInner {
             if left.is_zero() {
                 return Err(ProposeError::NoLeader { waited: time });
             }
-            match self.way().await {
-                Some(Way::Here) => match self.propose_here(command.clone(), left).await {
+            match self.route().await {
+                Some(LeaderRoute::Local) => match self.propose_here(command.clone(), left).await {
                     Err(ProposeError::NoLeader { .. }) => {}
                     outcome => return outcome,
                 },
-                Some(way) => match self.post_along(&way, PROPOSE, json.clone(), left).await {
-                    Ok(answer) => return read_committed(&answer, time),
+                Some(route) => match self.post_to_leader(&route, PROPOSE, json.clone(), left).await {
+                    Ok(response) => return read_committed(&response, time),
                     Err(error) => told(error, time)?,
                 },
                 None => {}
@@ -107,12 +107,12 @@ impl ReplicaInner {
 
     /// Writes `renewal` with those of others if this node leads.
     pub(crate) async fn renew_here(&self, renewal: Renewal, time: Duration) -> Attempt {
-        let (answer, answered) = oneshot::channel();
+        let (response, responded) = oneshot::channel();
         // If the queue is full, nothing was written, and the node tries again.
-        if !self.is_leader() || self.renewals.try_send((renewal, answer)).is_err() {
+        if !self.is_leader() || self.renewals.try_send((renewal, response)).is_err() {
             return Err(NOT_LEADER);
         }
-        match tokio::time::timeout(time, answered).await {
+        match tokio::time::timeout(time, responded).await {
             Ok(Ok(attempt)) => attempt,
             Ok(Err(_)) => Err(ProposeError::Stopped),
             Err(_) => Err(ProposeError::Unknown { waited: time }),
@@ -150,19 +150,19 @@ impl ReplicaInner {
 
     /// Reports a process that renews a share which a newer process of its node has taken over.
     fn report_copy(&self, receipt: &Receipt) {
-        let Receipt::Renewed(answers) = receipt else { return };
-        let [Err(Reason::StaleSession { node, session: 1.. })] = answers.as_slice() else { return };
+        let Receipt::Renewed(responses) = receipt else { return };
+        let [Err(Reason::StaleLease { node, lease_id: 1.. })] = responses.as_slice() else { return };
         let view = self.view();
         let newer = view.ledger.members().get(node).map(|member| member.peer_address.as_str());
         tracing::error!(
             node,
             newer,
             "two processes run as the same node, with copies of one data directory; only the newer one gets \
-             the node's quota. Stop one of them"
+             the node's share. Stop one of them"
         );
     }
 
-    /// The answer to a peer whose command has no receipt.
+    /// The response to a peer whose command has no receipt.
     pub(crate) fn refuse(&self, error: &ProposeError) -> PeerRefusal {
         let (status, code) = match error {
             ProposeError::NoLeader { .. } => return self.refuse_not_leader(),
@@ -211,9 +211,9 @@ fn told(error: PeerError, time: Duration) -> Result<(), ProposeError> {
     }
 }
 
-fn read_committed(answer: &[u8], time: Duration) -> Result<Committed, ProposeError> {
-    // Written, but with an answer that this release cannot read.
-    serde_json::from_slice(answer).map_err(|_| ProposeError::Unknown { waited: time })
+fn read_committed(response: &[u8], time: Duration) -> Result<Committed, ProposeError> {
+    // Written, but with a response that this release cannot read.
+    serde_json::from_slice(response).map_err(|_| ProposeError::Unknown { waited: time })
 }
 
 #[cfg(test)]

@@ -1,8 +1,8 @@
 //! Coalescing: the renewals that reach the leader within some milliseconds become one entry of the log.
 //!
-//! So commits do not grow with the number of nodes. Each renewal gets its own answer, as if it had been
-//! alone; a node is once in each entry. Openings are never put together: the answer to one names a log index.
-//! The next entry waits for the last one: a slow disk gets fewer, not more.
+//! So commits do not grow with the number of nodes. Each renewal gets its own response, as if it had been
+//! alone; a node is once in each entry. Openings are never put together: the response to one names a log
+//! index. The next entry waits for the last one: a slow disk gets fewer, not more.
 
 use std::time::Duration;
 
@@ -22,7 +22,7 @@ const QUEUE_MAX: usize = 2 * RENEWALS_MAX;
 /// More than the bytes of a command around its renewals.
 const FRAME_BYTES: usize = 64;
 
-/// A renewal and the channel for its answer.
+/// A renewal and the channel for its response.
 pub(crate) type Waiting = (Renewal, oneshot::Sender<Attempt>);
 
 /// The way to the task that gathers.
@@ -47,7 +47,7 @@ pub(crate) async fn run<W: Future<Output = Attempt>>(
         while !waiting.is_empty() {
             let (renewals, waiters): (Vec<_>, Vec<_>) = take_batch(&mut waiting).into_iter().unzip();
             let attempt = write(Command::Renew { renewals }, COMMIT_TIME).await;
-            answer(waiters, attempt);
+            respond(waiters, attempt);
         }
     }
 }
@@ -72,20 +72,20 @@ fn take_batch(waiting: &mut Vec<Waiting>) -> Vec<Waiting> {
     batch
 }
 
-fn answer(waiters: Vec<oneshot::Sender<Attempt>>, attempt: Attempt) {
-    let answers = split(attempt, waiters.len());
-    for (waiter, answer) in waiters.into_iter().zip(answers) {
+fn respond(waiters: Vec<oneshot::Sender<Attempt>>, attempt: Attempt) {
+    let responses = split(attempt, waiters.len());
+    for (waiter, respond) in waiters.into_iter().zip(responses) {
         // A node that gave up this renewal has sent a later number.
-        let _ = waiter.send(answer);
+        let _ = waiter.send(respond);
     }
 }
 
 /// The attempt of all as one of each.
 fn split(attempt: Attempt, count: usize) -> Vec<Attempt> {
     match attempt {
-        Ok(Committed { index, receipt: Receipt::Renewed(answers) }) => {
-            let alone = |answer| Committed { index, receipt: Receipt::Renewed(vec![answer]) };
-            answers.into_iter().map(|answer| Ok(alone(answer))).collect()
+        Ok(Committed { index, receipt: Receipt::Renewed(responses) }) => {
+            let alone = |respond| Committed { index, receipt: Receipt::Renewed(vec![respond]) };
+            responses.into_iter().map(|respond| Ok(alone(respond))).collect()
         }
         other => vec![other; count],
     }
@@ -95,17 +95,17 @@ fn split(attempt: Attempt, count: usize) -> Vec<Attempt> {
 mod tests {
     use std::collections::BTreeMap;
 
-    use erlmcp_ledger::{Amount, BUDGETS_MAX, BudgetPart, Portion, Reason, WHOLE};
+    use erlmcp_ledger::{Amount, BUDGETS_MAX, BudgetShare, Fraction, Reason, WHOLE};
 
     use super::*;
 
     fn waiting(node: u64, seq: u32) -> Waiting {
         let renewal = Renewal {
             node,
-            session: 1,
+            lease_id: 1,
             seq,
             held: Amount::default(),
-            kept: None,
+            guaranteed: None,
             in_use: Amount::default(),
             want: Amount::default(),
             budgets: BTreeMap::new(),
@@ -130,8 +130,12 @@ mod tests {
 
     #[test]
     fn renewals_with_many_budgets_are_spread_over_several_entries() {
-        let part =
-            BudgetPart { held: Portion::of(WHOLE), kept: Portion::of(WHOLE), want: WHOLE, used: u32::MAX };
+        let part = BudgetShare {
+            held: Fraction::of(WHOLE),
+            guaranteed: Fraction::of(WHOLE),
+            want: WHOLE,
+            used: u32::MAX,
+        };
         let name = |number: usize| format!("{number:0>128}").parse().unwrap();
         let mut all: Vec<Waiting> = (1..=4).map(|node| waiting(node, 1)).collect();
         for (renewal, _) in &mut all {
@@ -147,12 +151,12 @@ mod tests {
     }
 
     #[test]
-    fn each_gets_its_own_answer() {
+    fn each_gets_its_own_response() {
         let refusals = [5, 6].map(|seq| Err(Reason::StaleSeq { node: 1, seq }));
         let receipt = Receipt::Renewed(refusals.to_vec());
         let split = split(Ok(Committed { index: 9, receipt }), 2);
         let receipts = split.into_iter().map(|attempt| match attempt {
-            Ok(Committed { index: 9, receipt: Receipt::Renewed(answers) }) => answers,
+            Ok(Committed { index: 9, receipt: Receipt::Renewed(responses) }) => responses,
             _ => panic!("not committed"),
         });
         assert_eq!(receipts.collect::<Vec<_>>(), refusals.map(|refusal| vec![refusal]));

@@ -10,7 +10,7 @@ use erlmcp_raft::{AdminError, ProposeError, Replica, ReplicaStatus, Role};
 const HOUR: Duration = Duration::from_secs(3_600);
 
 fn set_limit(connections: u32) -> Command {
-    Command::SetLimit { tenant: None, connections: Some(connections) }
+    Command::SetLimit { budget_name: None, connections: Some(connections) }
 }
 
 async fn formed(nodes: u64) -> Cluster {
@@ -30,7 +30,7 @@ async fn a_single_node_founds_its_group_and_takes_commands() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn two_nodes_are_one_voter_and_a_standby() {
+async fn two_nodes_are_one_voter_and_a_learner() {
     let mut cluster = formed(2).await;
     cluster.wait(2, SOON, |status| status.role == Role::Learner).await;
     assert_eq!(cluster.node(1).status().voters, [1]);
@@ -38,7 +38,7 @@ async fn two_nodes_are_one_voter_and_a_standby() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn four_nodes_form_three_voters_and_a_standby_and_any_takes_commands() {
+async fn four_nodes_form_three_voters_and_a_learner_and_any_takes_commands() {
     let mut cluster = formed(4).await;
     let status = cluster.node(1).status();
     assert_eq!((status.voters.len(), status.learners.len()), (3, 1));
@@ -63,7 +63,7 @@ async fn writes_go_on_after_the_leader_has_stopped() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_leader_that_stops_with_all_others_does_not_wait_for_a_successor() {
     let mut cluster = Cluster::new(3);
-    (cluster.timing.hand_over, cluster.timing.operate) = (HOUR, HOUR);
+    (cluster.timing.transfer_leadership, cluster.timing.operate) = (HOUR, HOUR);
     cluster.start_all().await;
     cluster.wait_formed().await;
     let leader = cluster.nodes.remove(&cluster.leader()).unwrap();
@@ -136,11 +136,11 @@ async fn a_fresh_node_joins_by_snapshot_when_the_log_is_purged() {
 async fn an_operator_can_move_the_leadership_from_any_node() {
     let mut cluster = formed(4).await;
     let status = cluster.node(1).status();
-    let (leader, standby) = (cluster.leader(), status.learners[0]);
+    let (leader, learner) = (cluster.leader(), status.learners[0]);
     let wanted = *status.voters.iter().find(|id| **id != leader).unwrap();
-    assert_eq!(cluster.node(standby).transfer_leader(Some(wanted)).await.unwrap(), wanted);
+    assert_eq!(cluster.node(learner).transfer_leader(Some(wanted)).await.unwrap(), wanted);
     cluster.wait(wanted, SOON, |status| status.role == Role::Leader).await;
-    let refused = cluster.node(leader).transfer_leader(Some(standby)).await;
+    let refused = cluster.node(leader).transfer_leader(Some(learner)).await;
     assert!(matches!(refused, Err(AdminError::NotAVoter { .. })), "{refused:?}");
     let next = cluster.node(wanted).transfer_leader(None).await.unwrap();
     assert_ne!(next, wanted);
@@ -148,20 +148,20 @@ async fn an_operator_can_move_the_leadership_from_any_node() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_voter_that_stays_dead_is_replaced_by_the_standby() {
+async fn a_voter_that_stays_dead_is_replaced_by_the_learner() {
     let mut cluster = Cluster::new(4);
     cluster.timing.replace_after = 2 * cluster.timing.election_max;
     cluster.timing.promote_after = Duration::from_millis(300);
     cluster.start_all().await;
     cluster.wait_formed().await;
     let status = cluster.node(1).status();
-    let (leader, standby) = (cluster.leader(), status.learners[0]);
+    let (leader, learner) = (cluster.leader(), status.learners[0]);
     let victim = *status.voters.iter().find(|id| **id != leader).unwrap();
     cluster.kill(victim).await;
-    let is_swapped = |voters: &[u64]| voters.contains(&standby) && !voters.contains(&victim);
+    let is_swapped = |voters: &[u64]| voters.contains(&learner) && !voters.contains(&victim);
     cluster.wait(leader, SOON, |status| is_swapped(&status.voters) && !status.changing).await;
     assert_eq!(cluster.node(leader).status().voters.len(), 3);
-    // It comes back as the standby.
+    // It comes back as the learner.
     cluster.start(victim).await;
     cluster.wait(victim, SOON, |status| status.role == Role::Learner && status.leader.is_some()).await;
     cluster.stop_all().await;
@@ -213,7 +213,7 @@ async fn a_restarted_node_is_up_to_date_only_when_it_has_what_was_committed_befo
 async fn a_command_in_the_log_of_a_leader_that_dies_is_put_again_only_if_that_is_harmless() {
     let mut cluster = formed(4).await;
     let leader = cluster.leader();
-    let (voters, standby) = {
+    let (voters, learner) = {
         let status = cluster.node(leader).status();
         (status.voters, status.learners[0])
     };
@@ -223,7 +223,7 @@ async fn a_command_in_the_log_of_a_leader_that_dies_is_put_again_only_if_that_is
     }
     let before = cluster.node(leader).status().last_log;
     let ask = |command| {
-        let asker = cluster.node(standby).handle();
+        let asker = cluster.node(learner).handle();
         tokio::spawn(async move { asker.propose_within(command, SOON).await })
     };
     let remove = Command::RemoveMember { node: 9, incarnation: None, dead: true, now: false };

@@ -10,9 +10,9 @@ use std::path::{Path, PathBuf};
 
 use crate::common::packed;
 use crate::common::{Cluster, SOON};
-use erlmcp_ledger::{Budget, Command, Incarnation, Ledger, Limits, MemberClaim, Receipt, Tenant};
+use erlmcp_ledger::{Budget, BudgetName, Command, Incarnation, Ledger, Limits, MemberClaim, Receipt};
 use erlmcp_peer::ClusterSecret;
-use erlmcp_raft::{Identity, ReplicaStatus, Role};
+use erlmcp_raft::{NodeIdentity, ReplicaStatus, Role};
 use erlmcp_storage::{MetaKey, Options, Store};
 use serde_json::{Value, json};
 
@@ -21,12 +21,12 @@ const FIXTURE: &str = include_str!("../fixtures/format1.txt");
 /// Only ever used for the fixture.
 const SECRET: &str = "the secret of a data directory that is kept for tests";
 
-fn tenant(name: &str) -> Tenant {
+fn budget_name(name: &str) -> BudgetName {
     name.parse().unwrap()
 }
 
 fn set_limit(connections: u32) -> Command {
-    Command::SetLimit { tenant: None, connections: Some(connections) }
+    Command::SetLimit { budget_name: None, connections: Some(connections) }
 }
 
 /// Each command there is; `number` tells the rounds apart.
@@ -50,13 +50,13 @@ fn every_command(number: u32) -> Vec<Command> {
         },
         Command::PutMember { node: 4, claim, returning: false },
         Command::SetDraining { node: 4, draining: true },
-        Command::SetLimit { tenant: Some(tenant("acme")), connections: Some(100 + number) },
-        Command::SetLimit { tenant: Some(tenant("globex")), connections: Some(7) },
-        Command::SetLimit { tenant: Some(tenant("globex")), connections: None },
+        Command::SetLimit { budget_name: Some(budget_name("acme")), connections: Some(100 + number) },
+        Command::SetLimit { budget_name: Some(budget_name("globex")), connections: Some(7) },
+        Command::SetLimit { budget_name: Some(budget_name("globex")), connections: None },
         set_limit(5_000 + number),
         Command::SetLease { lease_ms: None, drift_ppm: 20_000, margin_ms: 700 + number },
-        Command::SetBudget { tenant: None, budget: Some(budget(90_000 + number)) },
-        Command::SetBudget { tenant: Some(tenant("acme")), budget: Some(budget(800 + number)) },
+        Command::SetBudget { budget_name: None, budget: Some(budget(90_000 + number)) },
+        Command::SetBudget { budget_name: Some(budget_name("acme")), budget: Some(budget(800 + number)) },
         Command::RemoveMember { node: 4, incarnation: None, dead: true, now: false },
     ]
 }
@@ -161,12 +161,12 @@ fn expected_ledger() -> BTreeMap<String, String> {
 fn the_identity_the_vote_the_log_and_the_state_are_read_as_they_were_written() {
     let cluster = cluster_of(2);
     let (dir, options) = unpacked(&cluster);
-    let identity = Identity::open(&dir).unwrap();
+    let identity = NodeIdentity::open(&dir).unwrap();
     assert_eq!((identity.node_id, identity.cluster_id.as_str()), (2, cluster.secret.cluster_id()));
     assert_eq!(identity.incarnation.to_string(), "9d9e44aa0af93135ad474e317e7f3e7e");
     assert_eq!((identity.founder, identity.voted, identity.removed), (false, true, false));
 
-    let store = Store::open(&Identity::store_dir(&dir), options).unwrap();
+    let store = Store::open(&NodeIdentity::store_dir(&dir), options).unwrap();
     let meta = |key| store.meta(key).unwrap().map(|bytes| json(&bytes));
     let vote = json!({"leader_id": {"term": 2, "voted_for": 2}, "committed": true});
     assert_eq!(meta(MetaKey::Vote), Some(vote));
@@ -194,7 +194,7 @@ fn the_identity_the_vote_the_log_and_the_state_are_read_as_they_were_written() {
 fn the_log_applied_to_the_snapshot_gives_the_state() {
     let cluster = cluster_of(2);
     let (dir, options) = unpacked(&cluster);
-    let store = Store::open(&Identity::store_dir(&dir), options).unwrap();
+    let store = Store::open(&NodeIdentity::store_dir(&dir), options).unwrap();
     let snapshot = store.latest_snapshot().unwrap().unwrap();
     assert_eq!(snapshot.id, "00000000000000000279");
     assert_eq!(json(&snapshot.meta)["last_log_id"], json!({"leader_id": 1, "index": 279}));
@@ -204,7 +204,7 @@ fn the_log_applied_to_the_snapshot_gives_the_state() {
     let mut ledger =
         Ledger::from_entries(entries.map(|(key, text)| (key.as_str(), text.as_str().unwrap()))).unwrap();
     assert_eq!(ledger.limits().connections, 6_266);
-    assert_eq!(ledger.tenant_limits()[&tenant("acme")], 101);
+    assert_eq!(ledger.named_limits()[&budget_name("acme")], 101);
 
     let mut names = BTreeSet::new();
     for (index, bytes) in store.read(280, 330).unwrap() {
@@ -225,7 +225,7 @@ fn the_log_applied_to_the_snapshot_gives_the_state() {
 async fn a_node_continues_from_it() {
     let mut cluster = cluster_of(2);
     let (dir, _) = unpacked(&cluster);
-    let before = Identity::open(&dir).unwrap();
+    let before = NodeIdentity::open(&dir).unwrap();
     cluster.start(2).await;
     // The core says what it found a moment after the start.
     cluster.wait(2, SOON, |status| (status.purged, status.snapshot) == (279, 279)).await;

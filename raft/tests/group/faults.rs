@@ -5,7 +5,7 @@ use std::path::PathBuf;
 
 use crate::common::{Cluster, SOON};
 use erlmcp_ledger::{Command, Receipt};
-use erlmcp_raft::{Fatal, Identity, ReplicaStatus, Role};
+use erlmcp_raft::{Fatal, NodeIdentity, ReplicaStatus, Role};
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_follower_with_a_failed_disk_ends_and_the_others_continue() {
@@ -16,7 +16,7 @@ async fn a_follower_with_a_failed_disk_ends_and_the_others_continue() {
     let victim = if leader == 3 { 2 } else { 3 };
     cluster.faults[&victim].fail_sync();
     let fatal = cluster.node(victim).fatal();
-    let command = Command::SetLimit { tenant: None, connections: Some(7) };
+    let command = Command::SetLimit { budget_name: None, connections: Some(7) };
     assert_eq!(cluster.node(leader).propose(command).await.unwrap(), Receipt::Done);
     let fatal = tokio::time::timeout(SOON, fatal).await.expect("it lives on");
     assert!(matches!(&fatal, Fatal::Store(text) if text.contains("fsync")), "{fatal}");
@@ -47,13 +47,13 @@ async fn a_node_keeps_its_life_when_only_its_snapshots_are_damaged_and_makes_a_n
     cluster.start(1).await;
     cluster.wait(1, SOON, |status| status.formation.members == 1).await;
     for connections in 101..=390 {
-        let command = Command::SetLimit { tenant: None, connections: Some(connections) };
+        let command = Command::SetLimit { budget_name: None, connections: Some(connections) };
         assert_eq!(cluster.node(1).propose(command).await.unwrap(), Receipt::Done);
     }
     cluster.wait(1, SOON, |status| status.purged > 0).await;
     let before = cluster.node(1).status();
     cluster.kill(1).await;
-    let store = Identity::store_dir(&cluster.node_dir(1)).join("store");
+    let store = NodeIdentity::store_dir(&cluster.node_dir(1)).join("store");
     cut_files(store.join("snapshots"), |name| name.ends_with(".snap"));
     cut_files(store.join("sled"), |name| name.starts_with("snap."));
     cluster.start(1).await;
@@ -63,7 +63,7 @@ async fn a_node_keeps_its_life_when_only_its_snapshots_are_damaged_and_makes_a_n
     };
     cluster.wait(1, SOON, is_whole).await;
     cluster.wait_limit(390).await;
-    let command = Command::SetLimit { tenant: None, connections: Some(391) };
+    let command = Command::SetLimit { budget_name: None, connections: Some(391) };
     assert_eq!(cluster.node(1).propose(command).await.unwrap(), Receipt::Done);
     let snapshots = fs::read_dir(store.join("snapshots")).unwrap().map(|entry| entry.unwrap().path());
     assert!(snapshots.into_iter().any(|path| path.extension().unwrap() == "snap"), "no new one was made");

@@ -8,7 +8,7 @@ use std::time::Duration;
 use crate::common::{Cluster, SOON};
 use erlmcp_ledger::{Amount, Command, Instance, Opening, Reason, Receipt, Renewal};
 use erlmcp_peer::ClusterSecret;
-use erlmcp_raft::{AdminError, Fatal, Identity, Init, RaftError, Replica, ReplicaStatus, Role};
+use erlmcp_raft::{AdminError, Fatal, Init, NodeIdentity, RaftError, Replica, ReplicaStatus, Role};
 use erlmcp_storage::{Options, Store};
 
 async fn formed(nodes: u64) -> Cluster {
@@ -34,7 +34,7 @@ async fn assert_stranger(cluster: &Cluster, id: u64, part: &str) {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_wiped_node_is_turned_away_until_its_old_life_is_declared_dead() {
     let mut cluster = formed(4).await;
-    let (leader, standby) = (cluster.leader(), cluster.node(1).status().learners[0]);
+    let (leader, learner) = (cluster.leader(), cluster.node(1).status().learners[0]);
     let victim = *cluster.node(1).status().voters.iter().find(|id| **id != leader).unwrap();
     cluster.kill(victim).await;
     fs::remove_dir_all(cluster.node_dir(victim)).unwrap();
@@ -43,10 +43,10 @@ async fn a_wiped_node_is_turned_away_until_its_old_life_is_declared_dead() {
     assert_eq!(cluster.node(victim).status().role, Role::Joining);
     assert_eq!(cluster.node(victim).status().term, 0, "the group sends nothing to a node it does not know");
 
-    cluster.node(standby).remove(victim, true, false).await.unwrap();
+    cluster.node(learner).remove(victim, true, false).await.unwrap();
     cluster.wait(victim, SOON, |status| status.role == Role::Learner && status.join_problem.is_none()).await;
     let voters = cluster.node(leader).status().voters;
-    assert!(voters.len() == 3 && !voters.contains(&victim), "the standby took the vote: {voters:?}");
+    assert!(voters.len() == 3 && !voters.contains(&victim), "the learner took the vote: {voters:?}");
     cluster.stop_all().await;
 }
 
@@ -78,7 +78,7 @@ async fn a_founder_that_was_wiped_while_all_were_down_ends_when_it_finds_its_old
     assert_eq!(fatal.to_string().lines().count(), 1);
     wait_problem(&cluster, 2, "another group").await;
     assert_ne!(cluster.node(2).status().role, Role::Removed);
-    assert!(!Identity::open(&cluster.node_dir(2)).unwrap().removed);
+    assert!(!NodeIdentity::open(&cluster.node_dir(2)).unwrap().removed);
 
     cluster.kill(1).await;
     cluster.start(3).await;
@@ -101,7 +101,7 @@ async fn a_directory_put_back_from_a_copy_does_not_end_the_leader() {
     put(&dir, &copy);
     cluster.start(victim).await;
     for connections in 1..=5 {
-        let command = Command::SetLimit { tenant: None, connections: Some(connections) };
+        let command = Command::SetLimit { budget_name: None, connections: Some(connections) };
         cluster.node(leader).propose(command).await.unwrap();
     }
     cluster.wait_limit(5).await;
@@ -110,7 +110,7 @@ async fn a_directory_put_back_from_a_copy_does_not_end_the_leader() {
     put(&copy, &dir);
     cluster.start(victim).await;
     for connections in 6..=15 {
-        let command = Command::SetLimit { tenant: None, connections: Some(connections) };
+        let command = Command::SetLimit { budget_name: None, connections: Some(connections) };
         cluster.node(leader).propose(command).await.unwrap();
         let ended = tokio::time::timeout(Duration::from_millis(150), cluster.node(leader).fatal()).await;
         assert!(ended.is_err(), "{ended:?}");
@@ -138,7 +138,7 @@ async fn a_live_node_is_removed_only_when_drained_and_its_id_can_be_used_again()
 
     // It does not start again as it was, but anew.
     let dir = cluster.node_dir(leader);
-    let old = Identity::open(&dir).unwrap();
+    let old = NodeIdentity::open(&dir).unwrap();
     let options = cluster.options(leader);
     assert_ne!(options.identity.incarnation, old.incarnation, "init of a removed node begins anew");
     let again = Replica::start(options).await.unwrap();
@@ -153,17 +153,17 @@ async fn a_live_node_is_removed_only_when_drained_and_its_id_can_be_used_again()
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_dead_node_with_an_endless_share_is_removed_if_the_operator_confirms_that_it_is_not_running() {
     let mut cluster = formed(4).await;
-    let (leader, standby) = (cluster.leader(), cluster.node(1).status().learners[0]);
+    let (leader, learner) = (cluster.leader(), cluster.node(1).status().learners[0]);
     let replica = cluster.node(leader);
     let lease = Command::SetLease { lease_ms: None, drift_ppm: 10_000, margin_ms: 500 };
     assert_eq!(replica.propose(lease).await.unwrap(), Receipt::Done);
     let opening = Opening {
-        node: standby,
-        incarnation: replica.view().ledger.members()[&standby].incarnation,
+        node: learner,
+        incarnation: replica.view().ledger.members()[&learner].incarnation,
         instance: Instance::new(1),
         attempt: 1,
-        previous_session: None,
-        kept: None,
+        previous_lease_id: None,
+        guaranteed: None,
         ceiling: 100,
         nodes_expected: 4,
     };
@@ -171,13 +171,13 @@ async fn a_dead_node_with_an_endless_share_is_removed_if_the_operator_confirms_t
         panic!("the session is refused");
     };
     let (none, want) = (Amount::default(), Amount::of_connections(100));
-    let (session, node) = (grant.session, standby);
+    let (lease_id, node) = (grant.lease_id, learner);
     let renewal = Renewal {
         node,
-        session,
+        lease_id,
         seq: 1,
         held: none,
-        kept: None,
+        guaranteed: None,
         in_use: none,
         want,
         budgets: std::collections::BTreeMap::new(),
@@ -185,35 +185,35 @@ async fn a_dead_node_with_an_endless_share_is_removed_if_the_operator_confirms_t
         lease_ms: None,
     };
     replica.propose(Command::Renew { renewals: vec![renewal] }).await.unwrap();
-    cluster.kill(standby).await;
-    let held = cluster.node(leader).remove(standby, true, false).await.unwrap_err();
+    cluster.kill(learner).await;
+    let held = cluster.node(leader).remove(learner, true, false).await.unwrap_err();
     assert!(matches!(held, AdminError::Refused(Reason::ShareHeld { connections: 100, .. })), "{held}");
-    assert!(held.to_string().contains(&format!("erlmcp-node remove --id {standby} --dead --now")), "{held}");
-    cluster.node(leader).remove(standby, true, true).await.unwrap();
+    assert!(held.to_string().contains(&format!("erlmcp-node remove --id {learner} --dead --now")), "{held}");
+    cluster.node(leader).remove(learner, true, true).await.unwrap();
     let ledger = cluster.node(leader).view().ledger.clone();
-    assert!(ledger.shares().is_empty() && !ledger.members().contains_key(&standby));
+    assert!(ledger.shares().is_empty() && !ledger.members().contains_key(&learner));
     cluster.stop_all().await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_node_removed_while_it_was_away_is_notified_when_it_returns() {
     let mut cluster = formed(4).await;
-    let (leader, standby) = (cluster.leader(), cluster.node(1).status().learners[0]);
-    cluster.kill(standby).await;
-    cluster.node(leader).remove(standby, true, false).await.unwrap();
+    let (leader, learner) = (cluster.leader(), cluster.node(1).status().learners[0]);
+    cluster.kill(learner).await;
+    cluster.node(leader).remove(learner, true, false).await.unwrap();
     // It comes back elsewhere, so that nobody can tell it: it has to ask.
     let listener = TcpListener::bind("127.0.0.1:0").unwrap();
-    let mut options = cluster.options(standby);
+    let mut options = cluster.options(learner);
     options.advertise_peer = listener.local_addr().unwrap().to_string();
     options.peer_listener = listener;
     let returned = Replica::start(options).await.unwrap();
-    cluster.nodes.insert(standby, returned);
-    let fatal = tokio::time::timeout(SOON, cluster.node(standby).fatal()).await.unwrap();
-    assert_eq!(fatal, Fatal::Removed(standby));
-    cluster.kill(standby).await;
-    let identity = Identity::open(&cluster.node_dir(standby)).unwrap();
+    cluster.nodes.insert(learner, returned);
+    let fatal = tokio::time::timeout(SOON, cluster.node(learner).fatal()).await.unwrap();
+    assert_eq!(fatal, Fatal::Removed(learner));
+    cluster.kill(learner).await;
+    let identity = NodeIdentity::open(&cluster.node_dir(learner)).unwrap();
     assert!(identity.removed);
-    let mut options = cluster.options(standby);
+    let mut options = cluster.options(learner);
     options.identity = identity;
     assert!(matches!(Replica::start(options).await, Err(RaftError::Removed { .. })));
     cluster.stop_all().await;
@@ -240,7 +240,7 @@ async fn a_node_that_moved_is_found_again() {
     };
     let mut view = cluster.node(mover).views();
     tokio::time::timeout(SOON, view.wait_for(is_known(&address.to_string()))).await.unwrap().unwrap();
-    let command = Command::SetLimit { tenant: None, connections: Some(4) };
+    let command = Command::SetLimit { budget_name: None, connections: Some(4) };
     cluster.node(mover).propose(command).await.unwrap();
     cluster.wait_limit(4).await;
     cluster.stop_all().await;
@@ -284,7 +284,7 @@ async fn a_node_that_voted_does_not_start_with_an_empty_store() {
     let mut cluster = formed(3).await;
     let victim = if cluster.leader() == 3 { 2 } else { 3 };
     cluster.kill(victim).await;
-    let store = Identity::store_dir(&cluster.node_dir(victim));
+    let store = NodeIdentity::store_dir(&cluster.node_dir(victim));
     fs::remove_dir_all(&store).unwrap();
     let Err(refused) = cluster.try_start(victim).await else { panic!("started empty") };
     assert!(matches!(refused, RaftError::StoreLost { .. }), "{refused}");
@@ -327,7 +327,7 @@ async fn a_group_shrinks_to_one_voter_and_grows_again() {
     cluster.wait(leader, SOON, |status| status.voters == [leader] && status.learners.len() == 1).await;
     tokio::time::timeout(SOON, cluster.node(gone).fatal()).await.unwrap();
     cluster.kill(gone).await;
-    let (_, outcome) = Identity::init(&cluster.node_dir(gone), gone, false, &cluster.secret).unwrap();
+    let (_, outcome) = NodeIdentity::init(&cluster.node_dir(gone), gone, false, &cluster.secret).unwrap();
     assert_eq!(outcome, Init::Renewed);
     cluster.start(gone).await;
     cluster.wait_formed().await;
@@ -342,17 +342,17 @@ async fn a_node_with_a_damaged_store_moves_it_aside_and_votes_again_by_itself() 
     cluster.start_all().await;
     cluster.wait_formed().await;
     let leader = cluster.leader();
-    let set_limit = |connections| Command::SetLimit { tenant: None, connections: Some(connections) };
+    let set_limit = |connections| Command::SetLimit { budget_name: None, connections: Some(connections) };
     cluster.node(leader).propose(set_limit(41)).await.unwrap();
     let victim = *cluster.node(leader).status().voters.iter().find(|id| **id != leader).unwrap();
-    let mut before = Identity::open(&cluster.node_dir(victim)).unwrap();
+    let mut before = NodeIdentity::open(&cluster.node_dir(victim)).unwrap();
     // Twice, as the second damage meets an incarnation that has lost ones behind it.
     for round in 1..=2 {
         cluster.kill(victim).await;
         let dir = cluster.node_dir(victim);
-        damage(&Identity::store_dir(&dir));
+        damage(&NodeIdentity::store_dir(&dir));
         cluster.start(victim).await;
-        let after = Identity::open(&dir).unwrap();
+        let after = NodeIdentity::open(&dir).unwrap();
         assert_ne!(after.incarnation, before.incarnation);
         assert!(!after.founder && after.lost.ends_with(&[before.incarnation]));
         let kept = fs::read_dir(&dir).unwrap().map(|entry| entry.unwrap().file_name().into_string().unwrap());
@@ -361,7 +361,7 @@ async fn a_node_with_a_damaged_store_moves_it_aside_and_votes_again_by_itself() 
             status.voters.len() == 3 && status.role == Role::Follower && status.join_problem.is_none()
         };
         cluster.wait(victim, SOON, is_voter).await;
-        before = Identity::open(&dir).unwrap();
+        before = NodeIdentity::open(&dir).unwrap();
     }
     cluster.wait_limit(41).await;
     cluster.stop_all().await;

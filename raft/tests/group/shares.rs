@@ -26,7 +26,7 @@ impl Cluster {
         arrived.unwrap_or_else(|_| panic!("node {node} did not see in time: {what}")).unwrap();
     }
 
-    /// Opens a session for `node`.
+    /// Opens a lease for `node`.
     async fn open(&self, node: NodeId) -> u64 {
         let is_member = |ledger: &Ledger| ledger.members().contains_key(&node);
         self.wait_ledger(node, "its member", is_member).await;
@@ -36,24 +36,24 @@ impl Cluster {
             incarnation,
             instance: Instance::new(u128::from(node)),
             attempt: 1,
-            previous_session: None,
-            kept: None,
+            previous_lease_id: None,
+            guaranteed: None,
             ceiling: 1_000,
             nodes_expected: 1,
         };
         match self.node(node).propose(Command::Open(opening)).await.unwrap() {
-            Receipt::Granted(grant) => grant.session,
+            Receipt::Granted(grant) => grant.lease_id,
             other => panic!("not opened: {other:?}"),
         }
     }
 
     /// Renews with `(held, want)` connections.
-    async fn renew(&self, node: NodeId, session: u64, seq: u32, amount: (u32, u32)) -> (u64, Grant) {
+    async fn renew(&self, node: NodeId, lease_id: u64, seq: u32, amount: (u32, u32)) -> (u64, Grant) {
         let renewal = Renewal {
             node,
-            session,
+            lease_id,
             seq,
-            kept: None,
+            guaranteed: None,
             held: Amount::of_connections(amount.0),
             in_use: Amount::default(),
             want: Amount::of_connections(amount.1),
@@ -64,10 +64,10 @@ impl Cluster {
         let renew = Command::Renew { renewals: vec![renewal] };
         let Committed { index, receipt } = self.node(node).propose_within(renew, SOON).await.unwrap();
         match receipt {
-            Receipt::Renewed(answers) if answers.len() == 1 => {
-                (index, answers.into_iter().next().unwrap().unwrap())
+            Receipt::Renewed(responses) if responses.len() == 1 => {
+                (index, responses.into_iter().next().unwrap().unwrap())
             }
-            other => panic!("one renewal, one answer: {other:?}"),
+            other => panic!("one renewal, one response: {other:?}"),
         }
     }
 
@@ -78,7 +78,7 @@ impl Cluster {
 }
 
 fn limit(connections: u32) -> Command {
-    Command::SetLimit { tenant: None, connections: Some(connections) }
+    Command::SetLimit { budget_name: None, connections: Some(connections) }
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -88,15 +88,15 @@ async fn renewals_of_one_moment_are_one_entry_of_the_log() {
     let mut fewest = usize::MAX;
     // On a busy machine they may not arrive in the same moment.
     for seq in 1..=200 {
-        let answers = tokio::join!(
+        let responses = tokio::join!(
             cluster.renew(1, one, seq, (0, 10)),
             cluster.renew(2, two, seq, (0, 20)),
             cluster.renew(3, three, seq, (0, 30)),
         );
-        let answers: [(u64, Grant); 3] = answers.into();
-        let sessions = answers.each_ref().map(|(_, grant)| grant.session);
-        assert_eq!(sessions, [one, two, three], "to each its own answer");
-        fewest = fewest.min(answers.iter().map(|(index, _)| *index).collect::<BTreeSet<_>>().len());
+        let responses: [(u64, Grant); 3] = responses.into();
+        let sessions = responses.each_ref().map(|(_, grant)| grant.lease_id);
+        assert_eq!(sessions, [one, two, three], "to each its own response");
+        fewest = fewest.min(responses.iter().map(|(index, _)| *index).collect::<BTreeSet<_>>().len());
         if fewest == 1 {
             break;
         }
@@ -109,9 +109,9 @@ async fn renewals_of_one_moment_are_one_entry_of_the_log() {
 async fn a_share_that_is_not_renewed_ends_after_its_lease_and_not_before() {
     let mut cluster = formed(1).await;
     cluster.put(Command::SetLease { lease_ms: Some(LEASE_MS_MIN), drift_ppm: 10_000, margin_ms: 200 }).await;
-    let session = cluster.open(1).await;
+    let lease_id = cluster.open(1).await;
     let begin = Instant::now();
-    let (_, grant) = cluster.renew(1, session, 1, (0, 500)).await;
+    let (_, grant) = cluster.renew(1, lease_id, 1, (0, 500)).await;
     assert!(grant.share.connections > 0, "{grant:?}");
     cluster.wait_ledger(1, "the share's end", |ledger| ledger.free() == ledger.limits().connections).await;
     let lease = Duration::from_millis(LEASE_MS_MIN.into());

@@ -1,14 +1,14 @@
-//! `/cluster/budget`: the budgets of the cluster, and the operator's order that sets one.
+//! `/cluster/budget`: the budgets of the cluster, and the admin request that sets one.
 
 use std::sync::Arc;
 
 use axum::Json;
 use axum::extract::State;
 use axum::http::StatusCode;
-use erlmcp_ledger::{Budget, CLUSTER_BUDGET, Command, Ledger, Tenant, WHOLE};
+use erlmcp_ledger::{Budget, BudgetName, CLUSTER_BUDGET, Command, Ledger, WHOLE};
 
 use super::request;
-use super::request::{AdminRefusal, AdminReply, Order};
+use super::request::{AdminRefusal, AdminReply, AdminRequest};
 use crate::admin::context::Admin;
 use crate::api::{BudgetEntry, BudgetNode, BudgetReport, Rate, SetBudget, UPSTREAM_BUDGET, WithNodes};
 use crate::telemetry::metrics::Group;
@@ -21,18 +21,19 @@ pub(crate) async fn show(State(admin): State<Arc<Admin>>) -> Json<WithNodes<Budg
 
 fn report(admin: &Admin, ledger: &Ledger) -> BudgetReport {
     let upstreams = admin.source.upstreams.health();
-    let is_configured = |name: &Tenant| {
+    let is_configured = |name: &BudgetName| {
         name.as_str() == CLUSTER_BUDGET
             || upstreams.iter().any(|upstream| of_upstream(name) == Some(&upstream.name))
     };
-    let entry = |(name, budget): (Tenant, Budget)| {
-        let parts = ledger.shares().iter();
-        let parts = parts.filter_map(|(node, share)| Some((*node, share.budgets.get(&name)?)));
-        let nodes: Vec<_> = parts
-            .map(|(node, part)| BudgetNode {
+    let entry = |(name, budget): (BudgetName, Budget)| {
+        let budget_shares = ledger.shares().iter();
+        let budget_shares =
+            budget_shares.filter_map(|(node, share)| Some((*node, share.budgets.get(&name)?)));
+        let nodes: Vec<_> = budget_shares
+            .map(|(node, budget_share)| BudgetNode {
                 node,
-                percent: part.held.rate / (WHOLE / 100),
-                used_10s: part.used,
+                percent: budget_share.held.rate / (WHOLE / 100),
+                used_10s: budget_share.used,
             })
             .collect();
         BudgetEntry {
@@ -48,7 +49,7 @@ fn report(admin: &Admin, ledger: &Ledger) -> BudgetReport {
 }
 
 /// The upstream that a budget is of.
-fn of_upstream(name: &Tenant) -> Option<&str> {
+fn of_upstream(name: &BudgetName) -> Option<&str> {
     name.as_str().strip_prefix(UPSTREAM_BUDGET).filter(|upstream| !upstream.is_empty())
 }
 
@@ -56,30 +57,30 @@ fn of_upstream(name: &Tenant) -> Option<&str> {
 /// The name `cluster` is of all messages of clients.
 pub(crate) async fn set(
     State(admin): State<Arc<Admin>>,
-    Order(order, from): Order<SetBudget>,
+    AdminRequest(request, from): AdminRequest<SetBudget>,
 ) -> AdminReply<BudgetReport> {
-    let budget = order.rate.map(|rate| {
+    let budget = request.rate.map(|rate| {
         let usual = Budget::new(rate.count, rate.per_s);
-        Budget { burst: order.burst.unwrap_or(usual.burst), ..usual }
+        Budget { burst: request.burst.unwrap_or(usual.burst), ..usual }
     });
-    let command = match order.name.parse::<Tenant>() {
+    let command = match request.name.parse::<BudgetName>() {
         Ok(name) if name.as_str() == CLUSTER_BUDGET => {
-            Command::SetBudget { tenant: None, budget: Some(budget.unwrap_or_default()) }
+            Command::SetBudget { budget_name: None, budget: Some(budget.unwrap_or_default()) }
         }
-        Ok(name) if of_upstream(&name).is_some() => Command::SetBudget { tenant: Some(name), budget },
+        Ok(name) if of_upstream(&name).is_some() => Command::SetBudget { budget_name: Some(name), budget },
         _ => {
-            let why = format!(
+            let reason = format!(
                 "{:?} is not a budget; it is \"cluster\", or \"upstream:\" and the name of an upstream",
-                order.name
+                request.name
             );
-            return Err(AdminRefusal(StatusCode::BAD_REQUEST, why));
+            return Err(AdminRefusal(StatusCode::BAD_REQUEST, reason));
         }
     };
     let replica = &admin.source.replica;
     let done = request::put(replica, command).await;
     tracing::info!(
-        name = order.name,
-        rate = order.rate.map(tracing::field::display),
+        name = request.name,
+        rate = request.rate.map(tracing::field::display),
         done = done.is_ok(),
         from,
         "operator changed a budget"

@@ -6,7 +6,7 @@ use axum::Json;
 use axum::extract::State;
 use axum::http::StatusCode;
 
-use super::request::{AdminRefusal, AdminReply, Order};
+use super::request::{AdminRefusal, AdminReply, AdminRequest};
 use crate::admin::context::Admin;
 use crate::api::{LimitsReport, Unblock};
 
@@ -18,7 +18,7 @@ pub(crate) async fn show(State(admin): State<Arc<Admin>>) -> Json<LimitsReport> 
 /// `POST /cluster/limits {"unblock":ADDRESS}`.
 pub(crate) async fn unblock(
     State(admin): State<Arc<Admin>>,
-    Order(Unblock { unblock }, from): Order<Unblock>,
+    AdminRequest(Unblock { unblock }, from): AdminRequest<Unblock>,
 ) -> AdminReply<Unblock> {
     let Ok(blocked) = unblock.parse() else {
         return Err(AdminRefusal(StatusCode::BAD_REQUEST, format!("{unblock:?} is not an IP address")));

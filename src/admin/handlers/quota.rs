@@ -1,7 +1,7 @@
-//! `/cluster/quota`: the report on the connection limit, and the operator's order that sets it.
+//! `/cluster/quota`: the report on the connection limit, and the admin request that sets it.
 //!
-//! Any node takes the order and puts it to the ledger; its answer is read from the ledger in which the order
-//! is applied. Never touches a connection: nodes follow the ledger by themselves.
+//! Any node takes the request and puts it to the ledger; its response is read from the ledger in which the
+//! request is applied. Never touches a connection: nodes follow the ledger by themselves.
 
 use std::sync::Arc;
 
@@ -11,7 +11,7 @@ use axum::http::StatusCode;
 use erlmcp_ledger::{Command, Ledger, Limits};
 
 use super::request;
-use super::request::{AdminRefusal, AdminReply, Order};
+use super::request::{AdminRefusal, AdminReply, AdminRequest};
 use crate::admin::context::Admin;
 use crate::admin::quota_report;
 use crate::admin::state::NodeState;
@@ -30,16 +30,16 @@ pub(crate) async fn show(State(admin): State<Arc<Admin>>) -> Json<WithNodes<Quot
 /// `POST /cluster/quota {"connections":N,"lease_ms":MS,"guaranteed_percent":P}`, at least one of them.
 pub(crate) async fn set(
     State(admin): State<Arc<Admin>>,
-    Order(order, from): Order<SetQuota>,
+    AdminRequest(request, from): AdminRequest<SetQuota>,
 ) -> AdminReply<QuotaChange> {
     let replica = &admin.source.replica;
     let before = replica.view().ledger.limits().clone();
-    let wanted = wanted(&before, &order).map_err(|why| AdminRefusal(StatusCode::BAD_REQUEST, why))?;
-    let done = carry_out(&admin.source, &order, &wanted).await;
+    let wanted = wanted(&before, &request).map_err(|reason| AdminRefusal(StatusCode::BAD_REQUEST, reason))?;
+    let done = carry_out(&admin.source, &request, &wanted).await;
     tracing::info!(
-        connections = order.connections,
-        lease_ms = order.lease_ms,
-        guaranteed_percent = order.guaranteed_percent,
+        connections = request.connections,
+        lease_ms = request.lease_ms,
+        guaranteed_percent = request.guaranteed_percent,
         done = done.is_ok(),
         from,
         "operator changed the connection limit"
@@ -47,9 +47,9 @@ pub(crate) async fn set(
     done.map(|ledger| Json(change(&before, &ledger)))
 }
 
-/// The new limits, or the error in the order with the value and its range.
-fn wanted(known: &Limits, order: &SetQuota) -> Result<Limits, String> {
-    if *order == SetQuota::default() {
+/// The new limits, or the error in the request with the value and its range.
+fn wanted(known: &Limits, request: &SetQuota) -> Result<Limits, String> {
+    if *request == SetQuota::default() {
         return Err("nothing to set: give connections, lease_ms or guaranteed_percent".to_owned());
     }
     // A number beyond 32 bits is as much out of range as the largest of them.
@@ -59,19 +59,19 @@ fn wanted(known: &Limits, order: &SetQuota) -> Result<Limits, String> {
         set(&mut limits, u32::try_from(value).unwrap_or(u32::MAX));
         limits.problem().map_or(Ok(()), |problem| Err(format!("{problem}; {value} is not")))
     };
-    change(order.connections, |limits, connections| limits.connections = connections)?;
-    change(order.lease_ms, |limits, ms| limits.lease_ms = Some(ms))?;
-    change(order.guaranteed_percent, |limits, percent| limits.guaranteed_percent = percent)?;
+    change(request.connections, |limits, connections| limits.connections = connections)?;
+    change(request.lease_ms, |limits, ms| limits.lease_ms = Some(ms))?;
+    change(request.guaranteed_percent, |limits, percent| limits.guaranteed_percent = percent)?;
     Ok(limits)
 }
 
-/// Proposes the order to the ledger, and returns the ledger once this node has applied it.
+/// Proposes the request to the ledger, and returns the ledger once this node has applied it.
 async fn carry_out(
     source: &NodeState,
-    order: &SetQuota,
+    request: &SetQuota,
     wanted: &Limits,
 ) -> Result<Arc<Ledger>, AdminRefusal> {
-    let limit = Command::SetLimit { tenant: None, connections: Some(wanted.connections) };
+    let limit = Command::SetLimit { budget_name: None, connections: Some(wanted.connections) };
     let lease = Command::SetLease {
         lease_ms: wanted.lease_ms,
         drift_ppm: wanted.drift_ppm,
@@ -79,9 +79,9 @@ async fn carry_out(
     };
     let guaranteed = Command::SetGuaranteed { percent: wanted.guaranteed_percent };
     let commands = [
-        order.connections.map(|_| limit),
-        order.lease_ms.map(|_| lease),
-        order.guaranteed_percent.map(|_| guaranteed),
+        request.connections.map(|_| limit),
+        request.lease_ms.map(|_| lease),
+        request.guaranteed_percent.map(|_| guaranteed),
     ];
     let mut index = 0;
     for command in commands.into_iter().flatten() {
@@ -90,8 +90,8 @@ async fn carry_out(
             Ok(written) => written,
             Err(error) if index == 0 => return Err(request::refusal(source, &error)),
             Err(error) => {
-                let why = format!("only a part was changed, and {name} failed: {error}");
-                return Err(request::unavailable(source, &why));
+                let reason = format!("only a part was changed, and {name} failed: {error}");
+                return Err(request::unavailable(source, &reason));
             }
         };
     }
@@ -126,14 +126,14 @@ fn change(before: &Limits, ledger: &Ledger) -> QuotaChange {
 mod tests {
     use super::*;
 
-    fn problem(order: &str) -> String {
-        wanted(&Limits::default(), &serde_json::from_str(order).unwrap()).unwrap_err()
+    fn problem(request: &str) -> String {
+        wanted(&Limits::default(), &serde_json::from_str(request).unwrap()).unwrap_err()
     }
 
     #[test]
-    fn an_order_changes_what_it_names_and_keeps_the_rest() {
+    fn an_admin_request_changes_what_it_names_and_keeps_the_rest() {
         let known = Limits { drift_ppm: 7, margin_ms: 8, ..Limits::default() };
-        let of = |order: &str| wanted(&known, &serde_json::from_str(order).unwrap()).unwrap();
+        let of = |request: &str| wanted(&known, &serde_json::from_str(request).unwrap()).unwrap();
         assert_eq!(of(r#"{"connections":5}"#), Limits { connections: 5, ..known.clone() });
         assert_eq!(of(r#"{"lease_ms":3000}"#), Limits { lease_ms: Some(3000), ..known.clone() });
         assert_eq!(of(r#"{"guaranteed_percent":0}"#), Limits { guaranteed_percent: 0, ..known.clone() });

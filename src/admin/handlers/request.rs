@@ -16,20 +16,20 @@ use tracing::field::{DisplayValue, display};
 use crate::admin::context::Admin;
 use crate::admin::socket::ByOwner;
 use crate::admin::state::NodeState;
-use crate::api::Complaint;
+use crate::api::ErrorBody;
 use crate::auth::client_address::ClientAddress;
 
 /// The longest wait for each command, and then for this node to apply it: three of them are within the time
 /// that the command line waits for an action.
 const STEP_TIME: Duration = Duration::from_secs(5);
 
-/// An order is a few numbers.
-const ORDER_BYTES_MAX: usize = 4096;
+/// An admin request is a few numbers.
+const BODY_BYTES_MAX: usize = 4096;
 
-/// Time for the body of an order.
-const ORDER_TIME: Duration = Duration::from_secs(5);
+/// Time for the body of an admin request.
+const BODY_TIME: Duration = Duration::from_secs(5);
 
-/// The answer to an operator.
+/// The response to an operator.
 pub(crate) type AdminReply<T> = Result<Json<T>, AdminRefusal>;
 
 /// Status and reason of a request that was not carried out.
@@ -38,7 +38,7 @@ pub(crate) struct AdminRefusal(pub(crate) StatusCode, pub(crate) String);
 impl IntoResponse for AdminRefusal {
     fn into_response(self) -> Response {
         let challenge = (self.0 == StatusCode::UNAUTHORIZED).then_some([("www-authenticate", "Bearer")]);
-        (self.0, challenge, Json(Complaint::new(&self.1))).into_response()
+        (self.0, challenge, Json(ErrorBody::new(&self.1))).into_response()
     }
 }
 
@@ -48,36 +48,37 @@ pub(super) fn check_token(admin: &Admin, headers: &HeaderMap, is_owner: bool) ->
     if is_owner || admin.token.admits(headers) {
         return Ok(());
     }
-    let why = "admin token required: Authorization: Bearer <token>";
-    Err(AdminRefusal(StatusCode::UNAUTHORIZED, why.to_owned()))
+    let reason = "admin token required: Authorization: Bearer <token>";
+    Err(AdminRefusal(StatusCode::UNAUTHORIZED, reason.to_owned()))
 }
 
-/// The parsed order, if the token is right. The token is checked before the body is read, and the body has a
-/// time limit, so clients without the token cannot make the node wait.
-/// The second field is the sender's address, for the log.
-pub(crate) struct Order<T>(pub(crate) T, pub(crate) Option<DisplayValue<IpAddr>>);
+/// The parsed request, if the token is right. The token is checked before the body is read, and the body has
+/// a time limit, so clients without the token cannot make the node wait. The second field is the sender's
+/// address, for the log.
+pub(crate) struct AdminRequest<T>(pub(crate) T, pub(crate) Option<DisplayValue<IpAddr>>);
 
-impl<T: DeserializeOwned> FromRequest<Arc<Admin>> for Order<T> {
+impl<T: DeserializeOwned> FromRequest<Arc<Admin>> for AdminRequest<T> {
     type Rejection = AdminRefusal;
 
-    async fn from_request(request: Request, admin: &Arc<Admin>) -> Result<Order<T>, AdminRefusal> {
+    async fn from_request(request: Request, admin: &Arc<Admin>) -> Result<AdminRequest<T>, AdminRefusal> {
         let is_owner = request.extensions().get::<ByOwner>().is_some();
         check_token(admin, request.headers(), is_owner)?;
         let from = request.extensions().get::<ClientAddress>().map(|client| display(client.0));
-        let body = axum::body::to_bytes(request.into_body(), ORDER_BYTES_MAX);
-        let body = match tokio::time::timeout(ORDER_TIME, body).await {
+        let body = axum::body::to_bytes(request.into_body(), BODY_BYTES_MAX);
+        let body = match tokio::time::timeout(BODY_TIME, body).await {
             Ok(Ok(body)) => body,
             Ok(Err(_)) => {
-                let why = format!("the request body is incomplete or longer than {ORDER_BYTES_MAX} bytes");
-                return Err(AdminRefusal(StatusCode::PAYLOAD_TOO_LARGE, why));
+                let reason = format!("the request body is incomplete or longer than {BODY_BYTES_MAX} bytes");
+                return Err(AdminRefusal(StatusCode::PAYLOAD_TOO_LARGE, reason));
             }
             Err(_) => {
-                let why = format!("the request body did not arrive within {} s", ORDER_TIME.as_secs());
-                return Err(AdminRefusal(StatusCode::REQUEST_TIMEOUT, why));
+                let reason = format!("the request body did not arrive within {} s", BODY_TIME.as_secs());
+                return Err(AdminRefusal(StatusCode::REQUEST_TIMEOUT, reason));
             }
         };
-        let order = serde_json::from_slice(&body).map(|order| Order(order, from));
-        order.map_err(|error| AdminRefusal(StatusCode::BAD_REQUEST, format!("body: {error}")))
+        let admin_request =
+            serde_json::from_slice(&body).map(|admin_request| AdminRequest(admin_request, from));
+        admin_request.map_err(|error| AdminRefusal(StatusCode::BAD_REQUEST, format!("body: {error}")))
     }
 }
 
@@ -92,17 +93,17 @@ pub(crate) fn refusal(source: &NodeState, error: &AdminError) -> AdminRefusal {
 }
 
 /// The cluster did not do it; with the known problems, which may be the cause.
-pub(crate) fn unavailable(source: &NodeState, why: &str) -> AdminRefusal {
+pub(crate) fn unavailable(source: &NodeState, reason: &str) -> AdminRefusal {
     let problems = source.problems(&source.replica.status());
     let causes =
         if problems.is_empty() { String::new() } else { format!(". Problems: {}", problems.join("; ")) };
-    AdminRefusal(StatusCode::SERVICE_UNAVAILABLE, format!("{why}{causes}"))
+    AdminRefusal(StatusCode::SERVICE_UNAVAILABLE, format!("{reason}{causes}"))
 }
 
 /// The ledger once this node has applied the entry `index`. `command` shows it later.
 ///
 /// # Errors
-/// The answer for an operator if that takes too long.
+/// The response for an operator if that takes too long.
 pub(crate) async fn wait_applied(
     source: &NodeState,
     index: u64,
@@ -113,12 +114,12 @@ pub(crate) async fn wait_applied(
     match tokio::time::timeout(STEP_TIME, applied).await {
         Ok(Ok(view)) => Ok(view.ledger.clone()),
         Ok(Err(_)) | Err(_) => {
-            let why = format!(
+            let reason = format!(
                 "the change was made (log entry {index}), but this node has not applied it within {} ms; \
                  check with: erlmcp-node {command}",
                 STEP_TIME.as_millis()
             );
-            Err(unavailable(source, &why))
+            Err(unavailable(source, &reason))
         }
     }
 }

@@ -6,7 +6,7 @@ use axum::extract::State;
 use axum::http::{HeaderMap, StatusCode};
 use axum::{Extension, Json};
 
-use super::request::{AdminRefusal, AdminReply, Order, check_token};
+use super::request::{AdminRefusal, AdminReply, AdminRequest, check_token};
 use crate::admin::context::Admin;
 use crate::admin::socket::ByOwner;
 use crate::api::{Reload, Reloaded, Upstream};
@@ -25,11 +25,12 @@ pub(crate) async fn show(
 /// `POST /cluster/reload {"dry_run":bool}`: this node reads its configuration again.
 pub(crate) async fn reload(
     State(admin): State<Arc<Admin>>,
-    Order(Reload { dry_run }, from): Order<Reload>,
+    AdminRequest(Reload { dry_run }, from): AdminRequest<Reload>,
 ) -> AdminReply<Reloaded> {
     let done = (admin.reload)(dry_run);
     if !dry_run {
         tracing::info!(done = done.is_ok(), from, "operator reloaded the configuration");
     }
-    done.map(Json).map_err(|why| AdminRefusal(StatusCode::CONFLICT, format!("nothing was changed: {why}")))
+    done.map(Json)
+        .map_err(|reason| AdminRefusal(StatusCode::CONFLICT, format!("nothing was changed: {reason}")))
 }

@@ -1,4 +1,4 @@
-//! The host: open files, memory, processors, clock. Read from the system's own small text files.
+//! The host: open files, memory, CPUs, clock. Read from the system's own small text files.
 //!
 //! Each judgement is a plain function of the numbers, so that a test can be a different host.
 

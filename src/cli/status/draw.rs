@@ -1,13 +1,13 @@
-//! The status of a cluster as a page of text: members as a table, the figures below.
+//! The status of a cluster as a page of text: members as a table, the metrics below.
 //!
-//! Pure: an answer in, text out. Missing values are omitted or shown as "-". The parts of the answer format
-//! themselves; this file arranges and colours them.
+//! Pure: a response in, text out. Missing values are omitted or shown as "-". The parts of the response
+//! format themselves; this file arranges and colours them.
 
 use std::fmt::Write as _;
 
 use super::super::paint::{Grid, Paint, Tone, printable};
 use crate::api::nodes::{self, COLUMNS};
-use crate::api::{Figures, Health, Member, State, Status, Sums};
+use crate::api::{Health, Member, MetricValues, State, Status, Sums};
 
 /// Width of the labels of the lines below the table.
 const LABEL: usize = 12;
@@ -35,7 +35,7 @@ pub(super) fn status(status: &Status, url: &str, paint: Paint) -> String {
     out
 }
 
-/// Each node with its figures of the last minute, then all together.
+/// Each node with its metrics of the last minute, then all together.
 fn nodes(status: &Status, paint: Paint) -> String {
     let of_member = ["NODE", "STATE", "LAG", "LAST CONTACT", "HTTP"];
     let head = [&of_member[..2], &COLUMNS, &of_member[2..]].concat();
@@ -44,20 +44,20 @@ fn nodes(status: &Status, paint: Paint) -> String {
         let is_own = status.node.id == member.id;
         let row = member.row(is_own);
         let cell = |name| row.iter().find(|(column, _)| *column == name).map(|(_, text)| text.clone());
-        let figures = status.nodes.iter().find(|node| node.node == member.id).map(|node| &node.figures);
-        let figures = nodes::row(figures.unwrap_or(&Figures::new()));
+        let metrics = status.nodes.iter().find(|node| node.node == member.id).map(|node| &node.metrics);
+        let metrics = nodes::row(metrics.unwrap_or(&MetricValues::new()));
         let mut cells: Vec<_> = of_member.iter().filter_map(|name| cell(*name)).map(plain).collect();
         cells[0].1 = if is_own { Tone::Strong } else { Tone::Plain };
         cells[1].1 = tone_of_state(member);
-        cells.splice(2..2, figures.map(plain));
+        cells.splice(2..2, metrics.map(plain));
         grid.row(cells);
     }
     if status.members.len() > 1 {
-        let Sums { missing_nodes, figures } = &status.cluster.sums;
+        let Sums { missing_nodes, metrics } = &status.cluster.sums;
         let missing: Vec<String> = missing_nodes.iter().map(ToString::to_string).collect();
         let without =
             if missing.is_empty() { String::new() } else { format!("without {}", missing.join(", ")) };
-        let sums = nodes::row(figures);
+        let sums = nodes::row(metrics);
         grid.row(
             [("all".to_owned(), Tone::Strong), (without, Tone::Warn)]
                 .into_iter()
@@ -105,7 +105,7 @@ fn tone_of_health(health: &Health) -> Tone {
 mod tests {
     use super::*;
 
-    const ANSWER: &str = r#"{
+    const RESPONSE: &str = r#"{
         "cluster": {"id": "3f2a", "name": "erlmcp", "formation": "formed", "health": "degraded",
                     "missing_nodes": [3], "connections_open": {"http": 13}, "connections_limit": 50000,
                     "messages_per_second": {"1m": 10.0}, "latency": {"1m": {"count": 9, "p99_ms": 3.0}}},
@@ -133,8 +133,8 @@ mod tests {
 
     #[test]
     fn a_status_is_a_page() {
-        let answer: Status = serde_json::from_str(ANSWER).unwrap();
-        let page = status(&answer, "http://127.0.0.1:8080", Paint::off());
+        let response: Status = serde_json::from_str(RESPONSE).unwrap();
+        let page = status(&response, "http://127.0.0.1:8080", Paint::off());
         let wanted = "\
 erlmcp  formed  degraded
 cluster 3f2a
@@ -146,8 +146,8 @@ NODE  STATE               CONNECTIONS  MESSAGES/S  P99      LAG  LAST CONTACT  H
 all   without 3           13 of 50000  10.0        3.00 ms
 
 leader      node 2, term 4, applied 120 of 121
-connections 12 on this node with a quota of 19744, cluster limit 100000
-serving     3 sessions, 1 running call on this node
+connections 12 on this node with a share of 19744, cluster limit 100000
+serving     3 sessions, 1 call in flight on this node
 reported by node 1 at http://127.0.0.1:8080: voter, not ready, up 3 min 12 s, version 0.1.0
             not ready: no leader
 ";

@@ -1,6 +1,6 @@
 //! `status`, `members` and `healthcheck`: the cluster as a node sees it, for people or programs.
 //!
-//! A page shows the view of one node and names that node. Drawing is a pure function of the answer.
+//! A page shows the view of one node and names that node. Drawing is a pure function of the response.
 
 mod draw;
 
@@ -12,9 +12,9 @@ use serde::de::DeserializeOwned;
 use crate::api::{Members, Status};
 
 use super::args::{ClientArgs, HealthcheckArgs, StatusArgs};
-use super::ask::{self, Candidate};
+use super::client::{self, Candidate};
 use super::error::CliError;
-use super::http::{CallError, HttpAnswer};
+use super::http::{CallError, HttpResponse};
 use super::paint::{Paint, print, printable};
 
 /// Time between two drawings of `--watch`.
@@ -27,7 +27,7 @@ const REDRAW: &str = "\x1b[H\x1b[J";
 const CLEAR: &str = "\x1b[2J";
 
 pub(super) async fn status(args: &StatusArgs) -> Result<String, CliError> {
-    let candidates = ask::for_view(&args.client)?;
+    let candidates = client::for_view(&args.client)?;
     if args.watch {
         return watch(&candidates, args.client.json).await;
     }
@@ -36,25 +36,25 @@ pub(super) async fn status(args: &StatusArgs) -> Result<String, CliError> {
 
 async fn status_once(candidates: &[Candidate], json: bool) -> Result<String, CliError> {
     let draw = |url: &str, status: Status| draw::status(&status, url, Paint::for_stdout());
-    page(ask::get(candidates, "/cluster/status").await?, json, draw)
+    page(client::get(candidates, "/cluster/status").await?, json, draw)
 }
 
 /// Draws the report that the node at the URL sent; with `json` it is printed as it came.
 pub(super) fn page<T: DeserializeOwned>(
-    (url, answer): (String, HttpAnswer),
+    (url, response): (String, HttpResponse),
     json: bool,
     draw: impl FnOnce(&str, T) -> String,
 ) -> Result<String, CliError> {
-    let value = ask::accepted(&url, &answer)?;
+    let value = client::accepted(&url, &response)?;
     if json {
         // Its order is the node's. It was checked to be JSON.
-        return Ok(format!("{}\n", String::from_utf8_lossy(&answer.body).trim_end()));
+        return Ok(format!("{}\n", String::from_utf8_lossy(&response.body).trim_end()));
     }
     let report = T::deserialize(value).map_err(|error| not_a_node(&url, &error))?;
     Ok(draw(&url, report))
 }
 
-/// Draws until Ctrl-C. If the node stops answering, that is shown and the node is asked again.
+/// Draws until Ctrl-C. If the node stops responding, that is shown and the node is asked again.
 async fn watch(candidates: &[Candidate], json: bool) -> Result<String, CliError> {
     let redraws = std::io::stdout().is_terminal() && !json;
 
@@ -80,20 +80,20 @@ async fn watch(candidates: &[Candidate], json: bool) -> Result<String, CliError>
 }
 
 pub(super) async fn members(args: &ClientArgs) -> Result<String, CliError> {
-    let candidates = ask::for_view(args)?;
+    let candidates = client::for_view(args)?;
     let draw = |_: &str, Members { members }| draw::members(&members, Paint::for_stdout());
-    page(ask::get(&candidates, "/cluster/members").await?, args.json, draw)
+    page(client::get(&candidates, "/cluster/members").await?, args.json, draw)
 }
 
 /// Fails with the node's reasons unless it is ready.
 pub(super) async fn healthcheck(args: &HealthcheckArgs) -> Result<String, CliError> {
-    let candidates = ask::views(args.url.as_deref(), Some(args.id), &args.config)?;
-    let (url, answer) = ask::get(&candidates, "/readyz").await?;
-    if answer.status.as_u16() == 200 {
+    let candidates = client::views(args.url.as_deref(), Some(args.id), &args.config)?;
+    let (url, response) = client::get(&candidates, "/readyz").await?;
+    if response.status.as_u16() == 200 {
         return Ok(String::new());
     }
-    let reasons = reasons(&String::from_utf8_lossy(&answer.body));
-    Err(CliError::Found(format!("{url} is not ready ({}): {reasons}", answer.status.as_u16())))
+    let reasons = reasons(&String::from_utf8_lossy(&response.body));
+    Err(CliError::Found(format!("{url} is not ready ({}): {reasons}", response.status.as_u16())))
 }
 
 /// The reasons of `/readyz`, one a line after "- "; anything else as it is.
@@ -105,7 +105,7 @@ fn reasons(said: &str) -> String {
 pub(super) fn not_a_node(url: &str, error: &serde_json::Error) -> CliError {
     CliError::Call(CallError::Broken {
         url: url.to_string(),
-        why: format!("cannot read its status: {error}"),
+        reason: format!("cannot read its status: {error}"),
     })
 }
 

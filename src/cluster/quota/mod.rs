@@ -1,8 +1,8 @@
-//! A node's part in dividing the limit: carries out the decisions of the agent behind the gate.
+//! A node's side of the quota protocol: carries out the decisions of the agent behind the gate.
 
-mod kept_file;
+mod guarantee_file;
 mod notices;
 mod share;
 
-pub use kept_file::KeptFile;
+pub use guarantee_file::GuaranteeFile;
 pub use share::{ShareKeeper, ShareOptions};

@@ -21,12 +21,12 @@ pub(crate) enum Notice {
     /// Since the start there is no contact with the cluster yet.
     Begun {
         /// Connections that the node kept from before.
-        kept: u32,
+        guaranteed: u32,
     },
     /// The lease has ended without a renewal.
     Alone {
         /// Connections that the node keeps.
-        kept: u32,
+        guaranteed: u32,
         /// Connections that are being closed.
         closed: u32,
     },
@@ -68,10 +68,12 @@ impl Notices {
         }
         self.is_replaced = gate.is_replaced;
         match self.has_lease {
-            None if !has_lease && gate.kept > 0 => news.push(Notice::Begun { kept: gate.kept }),
+            None if !has_lease && gate.guaranteed > 0 => {
+                news.push(Notice::Begun { guaranteed: gate.guaranteed })
+            }
             Some(true) if !has_lease && !gate.is_replaced => {
-                let closed = gate.in_use.saturating_sub(gate.kept);
-                news.push(Notice::Alone { kept: gate.kept, closed });
+                let closed = gate.in_use.saturating_sub(gate.guaranteed);
+                news.push(Notice::Alone { guaranteed: gate.guaranteed, closed });
             }
             // The first grant comes after the lease.
             None | Some(false) if has_lease && gate.share > 0 => {
@@ -105,27 +107,27 @@ impl Notice {
             Notice::Granted { connections } => {
                 tracing::info!(connections, "ready to admit clients");
             }
-            Notice::Begun { kept } => {
-                tracing::info!(kept, "serving clients before the cluster answers");
+            Notice::Begun { guaranteed } => {
+                tracing::info!(guaranteed, "serving clients before the cluster responds");
             }
-            Notice::Alone { kept: 0, closed } => {
+            Notice::Alone { guaranteed: 0, closed } => {
                 tracing::warn!(
                     closed,
                     "no contact with the cluster: closed all client connections; refusing clients until a \
-                     leader answers"
+                     leader responds"
                 );
             }
-            Notice::Alone { kept, closed } => {
+            Notice::Alone { guaranteed, closed } => {
                 tracing::warn!(
-                    kept,
+                    guaranteed,
                     closed,
                     "no contact with the cluster: serving at most the connections that this node keeps until \
-                     a leader answers"
+                     a leader responds"
                 );
             }
             Notice::Replaced => tracing::error!(
                 "another process runs as this node, with a copy of its data directory, and has taken its \
-                 quota: closing all client connections. Stop one of the two"
+                 share: closing all client connections. Stop one of the two"
             ),
             Notice::Refusing { connections, open } => {
                 tracing::warn!(
@@ -165,7 +167,7 @@ mod tests {
             share,
             in_use: share,
             ceiling: 100,
-            kept: 0,
+            guaranteed: 0,
             ends_in_ms: Some(3_000),
             is_replaced: false,
             refused,
@@ -193,14 +195,14 @@ mod tests {
         assert_eq!(notices.look(gate(0, 0), 1), []);
         assert_eq!(notices.look(gate(10, 0), 2), []);
         let ended = Use { ends_in_ms: None, in_use: 7, ..gate(0, 0) };
-        assert_eq!(notices.look(ended, 3), [Notice::Alone { kept: 0, closed: 7 }]);
+        assert_eq!(notices.look(ended, 3), [Notice::Alone { guaranteed: 0, closed: 7 }]);
         assert_eq!(notices.look(ended, 3), []);
         assert_eq!(notices.look(gate(10, 0), 4).len(), 1);
-        let alone = Use { ends_in_ms: None, in_use: 7, kept: 5, ..gate(5, 0) };
-        assert_eq!(notices.look(alone, 5), [Notice::Alone { kept: 5, closed: 2 }]);
+        let alone = Use { ends_in_ms: None, in_use: 7, guaranteed: 5, ..gate(5, 0) };
+        assert_eq!(notices.look(alone, 5), [Notice::Alone { guaranteed: 5, closed: 2 }]);
         assert_eq!(notices.look(gate(0, 0), 6), [], "the first grant comes later");
         assert_eq!(notices.look(gate(10, 0), 7), [Notice::Granted { connections: 10 }]);
-        assert_eq!(Notices::default().look(alone, 0), [Notice::Begun { kept: 5 }]);
+        assert_eq!(Notices::default().look(alone, 0), [Notice::Begun { guaranteed: 5 }]);
     }
 
     #[test]

@@ -51,13 +51,13 @@ pub const BOUNDS_US: [u64; 20] = [
 
 const fn bounds() -> [u64; BUCKETS] {
     let mut bounds = [0; BUCKETS];
-    let mut place = 0;
-    while place <= SINGLE {
-        bounds[place] = place as u64;
-        place += 1;
+    let mut index = 0;
+    while index <= SINGLE {
+        bounds[index] = index as u64;
+        index += 1;
     }
     let mut decade = SINGLE as u64;
-    while place < BUCKETS {
+    while index < BUCKETS {
         // Twentieths of the decade's first value, from 20 to 200.
         let mut twentieths = 20;
         while twentieths < 200 {
@@ -66,8 +66,8 @@ const fn bounds() -> [u64; BUCKETS] {
                 40..100 => 2,
                 _ => 5,
             };
-            bounds[place] = decade * twentieths / 20;
-            place += 1;
+            bounds[index] = decade * twentieths / 20;
+            index += 1;
         }
         decade *= 10;
     }
@@ -85,8 +85,8 @@ fn bucket(micros: u64) -> usize {
     BOUNDS.partition_point(|bound| *bound < micros).min(BUCKETS - 1)
 }
 
-fn bound_of(place: u16) -> u64 {
-    BOUNDS[usize::from(place)]
+fn bound_of(index: u16) -> u64 {
+    BOUNDS[usize::from(index)]
 }
 
 /// Counts durations without a lock. A shard gets its memory when a thread first uses it.
@@ -120,11 +120,11 @@ impl Histogram {
         let mut all = Durations::default();
         for shard in self.0.iter().filter_map(OnceLock::get) {
             all.micros += shard.micros.load(Ordering::Relaxed);
-            for (place, count) in (0..).zip(&shard.counts) {
+            for (index, count) in (0..).zip(&shard.counts) {
                 let count = count.load(Ordering::Relaxed);
                 if count > 0 {
                     all.count += count;
-                    *all.buckets.entry(place).or_default() += count;
+                    *all.buckets.entry(index).or_default() += count;
                 }
             }
         }
@@ -138,13 +138,13 @@ impl Histogram {
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 #[serde(into = "(f64, Vec<u64>)", from = "(f64, Vec<u64>)")]
 pub struct Durations {
-    /// Average number in a second.
+    /// Average number per second.
     pub per_second: f64,
     /// Number of durations.
     pub count: u64,
     /// Their sum, in microseconds.
     pub micros: u64,
-    /// Buckets that are not empty, by their place, with the number of durations in each. Without any only
+    /// Buckets that are not empty, by their index, with the number of durations in each. Without any only
     /// `count` and `micros` are known.
     buckets: BTreeMap<u16, u64>,
 }
@@ -155,16 +155,16 @@ impl Durations {
         self.per_second += other.per_second;
         self.count += other.count;
         self.micros += other.micros;
-        for (place, count) in &other.buckets {
-            *self.buckets.entry(*place).or_default() += count;
+        for (index, count) in &other.buckets {
+            *self.buckets.entry(*index).or_default() += count;
         }
     }
 
     /// Those counted since `earlier` was read from the same histogram, `seconds` ago (not 0).
     #[must_use]
     pub fn since(&self, earlier: &Durations, seconds: f64) -> Durations {
-        let before = |place| earlier.buckets.get(place).copied().unwrap_or_default();
-        let left = self.buckets.iter().map(|(place, count)| (*place, count.saturating_sub(before(place))));
+        let before = |index| earlier.buckets.get(index).copied().unwrap_or_default();
+        let left = self.buckets.iter().map(|(index, count)| (*index, count.saturating_sub(before(index))));
         let buckets: BTreeMap<_, _> = left.filter(|(_, count)| *count > 0).collect();
         let count = buckets.values().sum();
         #[allow(clippy::cast_precision_loss, reason = "counts are far below 2^53")]
@@ -186,15 +186,15 @@ impl Durations {
             seen += **count;
             seen >= rank
         })
-        .map(|(place, _)| bound_of(*place))
+        .map(|(index, _)| bound_of(*index))
     }
 
     /// Number of durations in each bucket as other programs get them: up to each of [`BOUNDS_US`], and above.
     #[must_use]
     pub fn by_bound(&self) -> Vec<u64> {
         let mut counts = vec![0; BOUNDS_US.len() + 1];
-        for (place, count) in &self.buckets {
-            counts[BOUNDS_US.partition_point(|bound| *bound < bound_of(*place))] += count;
+        for (index, count) in &self.buckets {
+            counts[BOUNDS_US.partition_point(|bound| *bound < bound_of(*index))] += count;
         }
         counts
     }
@@ -226,9 +226,9 @@ impl From<Durations> for (f64, Vec<u64>) {
     fn from(durations: Durations) -> (f64, Vec<u64>) {
         let mut numbers = vec![durations.count, durations.micros];
         let mut last = 0;
-        for (place, count) in durations.buckets {
-            numbers.extend([u64::from(place - last), count]);
-            last = place;
+        for (index, count) in durations.buckets {
+            numbers.extend([u64::from(index - last), count]);
+            last = index;
         }
         (durations.per_second, numbers)
     }
@@ -238,12 +238,12 @@ impl From<(f64, Vec<u64>)> for Durations {
     fn from((per_second, numbers): (f64, Vec<u64>)) -> Durations {
         let (sums, pairs) = numbers.split_at(numbers.len().min(2));
         let mut last = 0_u16;
-        let places = pairs.chunks_exact(2).map(|pair| {
+        let slots = pairs.chunks_exact(2).map(|pair| {
             last = last.saturating_add(u16::try_from(pair[0]).unwrap_or(u16::MAX));
             (last, pair[1])
         });
         // A node of another version may have more buckets.
-        let buckets = places.take_while(|(place, _)| usize::from(*place) < BUCKETS).collect();
+        let buckets = slots.take_while(|(index, _)| usize::from(*index) < BUCKETS).collect();
         let sum = |at: usize| sums.get(at).copied().unwrap_or_default();
         Durations { per_second, count: sum(0), micros: sum(1), buckets }
     }

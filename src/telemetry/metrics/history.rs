@@ -1,18 +1,18 @@
-//! Former values of the figures, to report the last seconds and minutes beside the whole time.
+//! Former values of the metrics, to report the last seconds and minutes beside the whole time.
 //!
 //! Histograms only grow, so the difference of two copies has exactly the durations counted in between.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
 
-use super::{Durations, Figure, Register, Report, SINCE_START, Span};
+use super::{Durations, Metric, Registry, Report, SINCE_START, Span};
 
 /// The reported times, in seconds.
 const SPANS: [(&str, u64); 3] = [("10s", 10), ("1m", 60), ("15m", 900)];
 /// Histograms of which copies are kept. Those of tools are too many.
-const KEPT: [Figure; 2] = [Figure::RequestDuration, Figure::UpstreamDuration];
+const KEPT: [Metric; 2] = [Metric::RequestDuration, Metric::UpstreamDuration];
 
-/// Copies of the figures that change with each message, one for each second or less.
+/// Copies of the metrics that change with each message, one for each second or less.
 #[derive(Debug)]
 pub struct History {
     start: Arc<Sample>,
@@ -25,8 +25,8 @@ struct Sample {
     number: u64,
     at_ms: u64,
     messages: u64,
-    /// By figure and label. A histogram that has not changed is shared with the sample before.
-    durations: BTreeMap<(Figure, String), Arc<Durations>>,
+    /// By metric and label. A histogram that has not changed is shared with the sample before.
+    durations: BTreeMap<(Metric, String), Arc<Durations>>,
 }
 
 impl History {
@@ -37,10 +37,10 @@ impl History {
         History { samples: VecDeque::from([start.clone()]), start, taken: 0 }
     }
 
-    /// Keeps a copy of the figures; call it each second. Older copies are kept each 10 s, then each minute.
-    pub fn sample(&mut self, register: &Register, now_ms: u64) {
+    /// Keeps a copy of the metrics; call it each second. Older copies are kept each 10 s, then each minute.
+    pub fn sample(&mut self, registry: &Registry, now_ms: u64) {
         self.taken += 1;
-        let sample = self.read(register, now_ms);
+        let sample = self.read(registry, now_ms);
         self.samples.push_back(Arc::new(sample));
         let taken = self.taken;
         self.samples.retain(|sample| match taken - sample.number {
@@ -51,17 +51,17 @@ impl History {
         });
     }
 
-    fn read(&self, register: &Register, now_ms: u64) -> Sample {
+    fn read(&self, registry: &Registry, now_ms: u64) -> Sample {
         let last = self.samples.back().unwrap_or(&self.start);
         let mut durations = BTreeMap::new();
-        for figure in KEPT {
-            for (label, read) in register.durations(figure) {
-                let key = (figure, label);
+        for metric in KEPT {
+            for (label, read) in registry.durations(metric) {
+                let key = (metric, label);
                 let same = last.durations.get(&key).filter(|old| old.count == read.count).cloned();
                 durations.insert(key, same.unwrap_or_else(|| Arc::new(read)));
             }
         }
-        let messages = register.total(Figure::MessagesReceived) + register.total(Figure::MessagesSent);
+        let messages = registry.total(Metric::MessagesReceived) + registry.total(Metric::MessagesSent);
         Sample { number: self.taken, at_ms: now_ms, messages, durations }
     }
 
@@ -72,25 +72,25 @@ impl History {
         self.samples.iter().rev().find(is_old).or(self.samples.front()).unwrap_or(&self.start)
     }
 
-    /// Messages received and sent in a second, on average over about the last `seconds`.
+    /// Messages received and sent per second, on average over about the last `seconds`.
     #[must_use]
     pub fn messages_per_second(&self, seconds: u64) -> f64 {
         let Some(last) = self.samples.back() else { return 0.0 };
         rate(self.before(seconds, last.at_ms), last)
     }
 
-    /// All figures now. `started_unix_ms`: the calendar's time at the start of the node.
+    /// All metrics now. `started_unix_ms`: the calendar's time at the start of the node.
     #[must_use]
-    pub fn report(&self, register: &Register, now_ms: u64, started_unix_ms: u64) -> Report {
-        let now = self.read(register, now_ms);
+    pub fn report(&self, registry: &Registry, now_ms: u64, started_unix_ms: u64) -> Report {
+        let now = self.read(registry, now_ms);
         let mut whole = span(&self.start, &now);
-        let tools = register.durations(Figure::ToolDuration);
+        let tools = registry.durations(Metric::ToolDuration);
         let (none, seconds) = (Durations::default(), seconds_between(&self.start, &now));
         let tools = tools.into_iter().map(|(tool, all)| (tool, all.since(&none, seconds).without_buckets()));
-        whole.durations.insert(Figure::ToolDuration.name().to_owned(), tools.collect());
+        whole.durations.insert(Metric::ToolDuration.name().to_owned(), tools.collect());
         let last = SPANS.map(|(name, seconds)| (name.to_owned(), span(self.before(seconds, now_ms), &now)));
         let spans = last.into_iter().chain([(SINCE_START.to_owned(), whole)]).collect();
-        Report::new(register, started_unix_ms, spans)
+        Report::new(registry, started_unix_ms, spans)
     }
 }
 
@@ -123,8 +123,8 @@ mod tests {
 
     #[test]
     fn each_span_has_its_own_messages_and_few_copies_are_kept() {
-        let (register, mut history) = (Register::default(), History::new(0));
-        let calls = register.histogram(Figure::RequestDuration, "tools/call");
+        let (registry, mut history) = (Registry::default(), History::new(0));
+        let calls = registry.histogram(Metric::RequestDuration, "tools/call");
         // One call a second for half an hour, then two for 30 s, then none for 5 s.
         for second in 1..=1_835_u64 {
             let count = match second {
@@ -133,13 +133,13 @@ mod tests {
                 _ => 0,
             };
             (0..count).for_each(|_| calls.record(second));
-            register.add(Figure::MessagesReceived, i64::from(count));
-            history.sample(&register, second * 1_000 + second % 7);
+            registry.add(Metric::MessagesReceived, i64::from(count));
+            history.sample(&registry, second * 1_000 + second % 7);
         }
         assert!(history.samples.len() < 40, "{}", history.samples.len());
-        let report = history.report(&register, 1_835_000, 0);
+        let report = history.report(&registry, 1_835_000, 0);
         let in_span =
-            |name: &str| report.spans[name].durations[Figure::RequestDuration.name()]["tools/call"].clone();
+            |name: &str| report.spans[name].durations[Metric::RequestDuration.name()]["tools/call"].clone();
         assert_eq!((in_span("10s").count, in_span(SINCE_START).count), (10, 1_860));
         let near =
             |found: f64, wanted: f64| assert!((found / wanted - 1.0).abs() < 0.1, "{found} for {wanted}");
@@ -151,11 +151,11 @@ mod tests {
 
     #[test]
     fn the_rate_of_a_node_that_has_just_started_is_its_real_one() {
-        let (register, mut history) = (Register::default(), History::new(50_000));
-        register.add(Figure::MessagesSent, 300);
-        history.sample(&register, 53_000);
+        let (registry, mut history) = (Registry::default(), History::new(50_000));
+        registry.add(Metric::MessagesSent, 300);
+        history.sample(&registry, 53_000);
         let rates = |now_ms| {
-            let spans = history.report(&register, now_ms, 0).spans;
+            let spans = history.report(&registry, now_ms, 0).spans;
             spans.values().map(|span| span.messages_per_second).collect::<Vec<_>>()
         };
         assert_eq!(rates(53_000), [100.0; 4]);

@@ -7,9 +7,8 @@ use prometheus_client::collector::Collector;
 use prometheus_client::encoding::{self, DescriptorEncoder, MetricEncoder, NoLabelSet};
 use prometheus_client::metrics::MetricType;
 use prometheus_client::metrics::exemplar::Exemplar;
-use prometheus_client::registry::Registry;
 
-use super::{BOUNDS_US, Durations, Figure, Kind, Register, seconds};
+use super::{BOUNDS_US, Durations, Kind, Metric, Registry, seconds};
 
 /// A text format.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -30,40 +29,40 @@ impl Format {
         }
     }
 
-    /// All figures of `register`.
+    /// All metrics of `registry`.
     #[must_use]
-    pub fn write(self, register: &Arc<Register>) -> String {
-        let mut registry = Registry::default();
-        registry.register_collector(Box::new(register.clone()));
+    pub fn write(self, registry: &Arc<Registry>) -> String {
+        let mut collectors = prometheus_client::registry::Registry::default();
+        collectors.register_collector(Box::new(registry.clone()));
         let mut text = String::new();
         let written = match self {
-            Format::Prometheus => encoding::prometheus_text::encode(&mut text, &registry),
-            Format::OpenMetrics => encoding::text::encode(&mut text, &registry),
+            Format::Prometheus => encoding::prometheus_text::encode(&mut text, &collectors),
+            Format::OpenMetrics => encoding::text::encode(&mut text, &collectors),
         };
         debug_assert!(written.is_ok(), "writing to memory cannot fail");
         text
     }
 }
 
-impl Collector for Register {
+impl Collector for Registry {
     fn encode(&self, mut encoder: DescriptorEncoder) -> fmt::Result {
-        for figure in Figure::ALL {
-            let kind = match figure.kind() {
+        for metric in Metric::ALL {
+            let kind = match metric.kind() {
                 Kind::Counter => MetricType::Counter,
                 Kind::Gauge | Kind::State => MetricType::Gauge,
                 Kind::Duration => MetricType::Histogram,
             };
-            let mut one = encoder.encode_descriptor(figure.name(), figure.help(), None, kind)?;
-            match (figure.label(), figure.kind()) {
-                (None, _) => value(one, *figure, self.total(*figure))?,
+            let mut one = encoder.encode_descriptor(metric.name(), metric.help(), None, kind)?;
+            match (metric.label(), metric.kind()) {
+                (None, _) => value(one, *metric, self.total(*metric))?,
                 (Some(label), Kind::Duration) => {
-                    for (of, durations) in self.durations(*figure) {
+                    for (of, durations) in self.durations(*metric) {
                         histogram(one.encode_family(&[(label, of)])?, &durations)?;
                     }
                 }
                 (Some(label), _) => {
-                    for (of, count) in self.by_label(*figure) {
-                        value(one.encode_family(&[(label, of)])?, *figure, count)?;
+                    for (of, count) in self.by_label(*metric) {
+                        value(one.encode_family(&[(label, of)])?, *metric, count)?;
                     }
                 }
             }
@@ -72,9 +71,9 @@ impl Collector for Register {
     }
 }
 
-fn value(mut encoder: MetricEncoder<'_>, figure: Figure, value: u64) -> fmt::Result {
+fn value(mut encoder: MetricEncoder<'_>, metric: Metric, value: u64) -> fmt::Result {
     type NoExemplar<'a, T> = Option<&'a Exemplar<NoLabelSet, T>>;
-    match (figure.kind(), figure.is_time()) {
+    match (metric.kind(), metric.is_time()) {
         (Kind::Counter, true) => encoder.encode_counter(&seconds(value), None as NoExemplar<'_, f64>),
         (Kind::Counter, false) => encoder.encode_counter(&value, None as NoExemplar<'_, u64>),
         (_, true) => encoder.encode_gauge(&seconds(value)),
@@ -93,22 +92,22 @@ mod tests {
     use super::*;
 
     #[test]
-    fn each_figure_is_written_with_its_help_text_its_labels_and_in_seconds() {
-        let register = Arc::new(Register::default());
-        register.add(Figure::MessagesReceived, 3);
-        register.add(Figure::CallsRunning, 2);
-        register.add(Figure::CallsRunning, -1);
-        register.add_to(Figure::MessagesRefused, "too_fast", 4);
-        register.set(Figure::CpuTime, 1_500_000);
-        let calls = register.histogram(Figure::RequestDuration, "tools/call");
+    fn each_metric_is_written_with_its_help_text_its_labels_and_in_seconds() {
+        let registry = Arc::new(Registry::default());
+        registry.add(Metric::MessagesReceived, 3);
+        registry.add(Metric::CallsInFlight, 2);
+        registry.add(Metric::CallsInFlight, -1);
+        registry.add_to(Metric::MessagesRefused, "too_fast", 4);
+        registry.set(Metric::CpuTime, 1_500_000);
+        let calls = registry.histogram(Metric::RequestDuration, "tools/call");
         [2_500, 2_501, 400_000_000].iter().for_each(|micros| calls.record(*micros));
-        let text = Format::Prometheus.write(&register);
+        let text = Format::Prometheus.write(&registry);
         for line in [
             "# HELP erlmcp_messages_received_total Messages received from clients",
             "# TYPE erlmcp_messages_received_total counter",
             "erlmcp_messages_received_total 3",
-            "# TYPE erlmcp_calls_running gauge",
-            "erlmcp_calls_running 1",
+            "# TYPE erlmcp_calls_in_flight gauge",
+            "erlmcp_calls_in_flight 1",
             "erlmcp_messages_refused_total{reason=\"too_fast\"} 4",
             "process_cpu_seconds_total 1.5",
             "mcp_server_operation_duration_seconds_bucket{mcp_method_name=\"tools/call\",le=\"0.0025\"} 1",
@@ -117,6 +116,6 @@ mod tests {
         ] {
             assert!(text.lines().any(|other| other == line), "{line} is missing in\n{text}");
         }
-        assert!(Format::OpenMetrics.write(&register).ends_with("# EOF\n"));
+        assert!(Format::OpenMetrics.write(&registry).ends_with("# EOF\n"));
     }
 }

@@ -1,7 +1,7 @@
 //! Bridge between the protocol eras: a client is served by an upstream that speaks only the other one.
 
-mod parked;
 mod rounds;
+mod suspended;
 mod task;
 pub(super) mod to_legacy;
 mod to_modern;
@@ -14,7 +14,7 @@ use super::failure::Failure;
 use super::permits::RequestPermit;
 use crate::mcp::{Caller, Era, Meta, RawJson, RawObject, Request, Responder};
 
-pub(super) use parked::ParkedCalls;
+pub(super) use suspended::SuspendedCalls;
 
 /// A copy of `request` for the other era, with these `params`.
 fn with_params(request: &Request, params: RawObject) -> Request {
@@ -32,10 +32,10 @@ fn with_params(request: &Request, params: RawObject) -> Request {
 ///
 /// # Errors
 /// The error of the upstream, with the code that the client's revision defines for it, or the reason why
-/// there is no answer.
+/// there is no response.
 pub(super) async fn call(
     client: &Arc<McpClient>,
-    (catalogs, parked): (&CatalogStore, &Arc<ParkedCalls>),
+    (catalogs, suspended): (&CatalogStore, &Arc<SuspendedCalls>),
     request: &Request,
     caller: &Caller,
     responder: &Responder,
@@ -55,7 +55,7 @@ pub(super) async fn call(
                     client.call(&translated, &as_legacy, &responder, permit).await
                 }
             };
-            Box::pin(parked.serve(request, caller, responder, work)).await
+            Box::pin(suspended.serve(request, caller, responder, work)).await
         }
         Era::Legacy => Box::pin(rounds::call(client, request, caller, responder, permit)).await,
     }

@@ -10,7 +10,7 @@ use crate::upstream::failure::Failure;
 use crate::upstream::permits::RequestPermit;
 use crate::upstream::run_beside;
 
-/// Longest wait for the answer to a cancellation.
+/// Longest wait for the response to a cancellation.
 const CANCEL_MAX: Duration = Duration::from_secs(5);
 
 /// Creates the task, waits for it and returns its result. If the client gives up, the task is cancelled.

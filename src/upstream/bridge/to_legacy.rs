@@ -55,7 +55,8 @@ pub(crate) fn caller(caller: &Caller) -> Caller {
     Caller { version: LEGACY_LATEST, ..caller.clone() }
 }
 
-/// The outcome as the modern era has it. An error that sends the client to pages first becomes a question.
+/// The outcome as the modern era has it. An error that sends the client to pages first becomes an input
+/// request.
 pub(super) fn outcome(
     request: &Request,
     caller: &Caller,
@@ -73,16 +74,16 @@ pub(super) fn outcome(
     })
 }
 
-/// The pages in `error` as questions.
+/// The pages in `error` as input requests.
 fn pages(error: &RpcError) -> Option<RawJson> {
     let data = error.data.as_ref()?.to_object().ok()?;
     let pages: Vec<RawObject> = data.read("elicitations").ok()??;
-    let questions = pages.into_iter().enumerate().map(|(number, mut params)| {
+    let server_requests = pages.into_iter().enumerate().map(|(number, mut params)| {
         params.remove("elicitationId");
         (format!("page{number}"), json!({ "method": Method::CreateElicitation.as_str(), "params": params }))
     });
-    let questions: serde_json::Map<String, serde_json::Value> = questions.collect();
-    Some(raw(&json!({ "resultType": INPUT_REQUIRED, "inputRequests": questions })))
+    let server_requests: serde_json::Map<String, serde_json::Value> = server_requests.collect();
+    Some(raw(&json!({ "resultType": INPUT_REQUIRED, "inputRequests": server_requests })))
 }
 
 fn translated(request: &Request, error: RpcError) -> RpcError {

@@ -73,7 +73,7 @@ pub(super) fn failure(request: &Request, failure: Failure) -> Failure {
         code::INVALID_PARAMS if request.method == Method::ResourcesRead && error.data.is_some() => {
             Failure::Refused(RpcError { code: code::RESOURCE_NOT_FOUND_LEGACY, ..error })
         }
-        // Faults of this node, not of the client.
+        // Errors of this node, not of the client.
         code::HEADER_MISMATCH | code::VERSION_UNSUPPORTED => {
             Failure::invalid(format!("it refuses a translated request: {}", error.message))
         }

@@ -10,8 +10,8 @@ use crate::mcp::ListKind;
 
 /// Announcements within this time are one change.
 const SETTLE: Duration = Duration::from_millis(50);
-/// Longest pause between two readings of lists that an upstream announces as changed and that are not.
-const PAUSE_MAX: Duration = Duration::from_secs(60);
+/// Longest backoff between two readings of lists that an upstream announces as changed and that are not.
+const BACKOFF_MAX: Duration = Duration::from_secs(60);
 
 /// Number of announced changes for each of [`ListKind::ALL`].
 type Announced = [u64; ListKind::ALL.len()];
@@ -26,7 +26,7 @@ pub(in crate::upstream) struct ListChangesReader {
     seen: Announced,
     /// Earliest time of the next reading.
     next_at: Instant,
-    pause: Duration,
+    delay: Duration,
 }
 
 impl ListChanges {
@@ -55,7 +55,7 @@ impl ListChanges {
     pub(in crate::upstream) fn reader(&self) -> ListChangesReader {
         let announced = self.0.subscribe();
         let seen = *announced.borrow();
-        ListChangesReader { announced, seen, next_at: Instant::now(), pause: SETTLE }
+        ListChangesReader { announced, seen, next_at: Instant::now(), delay: SETTLE }
     }
 }
 
@@ -75,8 +75,8 @@ impl ListChangesReader {
 
     /// Whether the lists that were announced last did differ. If not, the next ones wait longer.
     pub(in crate::upstream) fn found(&mut self, is_new: bool) {
-        self.pause = if is_new { SETTLE } else { PAUSE_MAX.min(self.pause * 2) };
-        self.next_at = Instant::now() + self.pause;
+        self.delay = if is_new { SETTLE } else { BACKOFF_MAX.min(self.delay * 2) };
+        self.next_at = Instant::now() + self.delay;
     }
 }
 
@@ -110,7 +110,7 @@ mod tests {
         }
         assert!((15..25).contains(&readings), "{readings}");
         // After a quiet time a change is seen at once.
-        tokio::time::sleep(PAUSE_MAX).await;
+        tokio::time::sleep(BACKOFF_MAX).await;
         changes.anything();
         tokio::time::timeout(SETTLE * 2, reader.next()).await.unwrap();
     }

@@ -29,7 +29,7 @@ const NOTES_MAX: usize = 16;
 const BESIDE_TOOLS: Duration = Duration::from_secs(2);
 
 /// Puts a request of our own to an upstream and waits for the result, in bounded time.
-type Ask<'a> = dyn Fn(Method, RawObject) -> BoxFuture<'a, Result<RawJson, Failure>> + Sync + 'a;
+type SendRequest<'a> = dyn Fn(Method, RawObject) -> BoxFuture<'a, Result<RawJson, Failure>> + Sync + 'a;
 
 /// Result of reading several lists: none waits long for another, and none takes another away.
 #[derive(Default)]
@@ -57,16 +57,16 @@ impl ListReading {
 /// # Errors
 /// The connection is over.
 pub(in crate::upstream) async fn collect(
-    ask: &Ask<'_>,
+    ask: &SendRequest<'_>,
     description: &ServerDescription,
     options: &UpstreamOptions,
     kinds: &[ListKind],
 ) -> Result<ListReading, Failure> {
     let mut reading = ListReading::default();
     let mut asked = FuturesUnordered::new();
-    let declares_none = !ListKind::ALL.iter().any(|kind| description.offers(kind.capability()));
+    let declares_none = !ListKind::ALL.iter().any(|kind| description.has_capability(kind.capability()));
     for kind in kinds.iter().copied() {
-        let is_declared = description.offers(kind.capability());
+        let is_declared = description.has_capability(kind.capability());
         if is_declared || declares_none && kind == ListKind::Tools {
             asked.push(async move { (kind, is_declared, collect_one(ask, kind).await) });
         } else {
@@ -111,7 +111,7 @@ pub(in crate::upstream) async fn collect(
 }
 
 /// All entries of one list, and a line for each that was left out.
-async fn collect_one(ask: &Ask<'_>, kind: ListKind) -> Result<(Vec<Item>, Vec<String>), Failure> {
+async fn collect_one(ask: &SendRequest<'_>, kind: ListKind) -> Result<(Vec<Item>, Vec<String>), Failure> {
     let (method, mut notes) = (kind.method(), Vec::new());
     let (mut items, mut keys, mut cursors) = (Vec::new(), HashSet::new(), HashSet::new());
     let (mut params, mut bytes) = (RawObject::new(), 0);
@@ -133,7 +133,7 @@ async fn collect_one(ask: &Ask<'_>, kind: ListKind) -> Result<(Vec<Item>, Vec<St
             match Item::check(kind, entry) {
                 Ok(item) if items.len() < ITEMS_MAX && keys.insert(item.key.clone()) => items.push(item),
                 Ok(_) => {}
-                Err(why) if notes.len() < NOTES_MAX => notes.push(format!("{why}: it is left out")),
+                Err(reason) if notes.len() < NOTES_MAX => notes.push(format!("{reason}: it is left out")),
                 Err(_) => {}
             }
         }
@@ -165,67 +165,69 @@ mod tests {
 
     struct Pages {
         asked: AtomicUsize,
-        answer: fn(usize, &str) -> Result<String, Failure>,
+        response: fn(usize, &str) -> Result<String, Failure>,
     }
 
     impl Pages {
-        async fn collect(&self, offers: &str) -> Result<ListReading, Failure> {
+        async fn collect(&self, capabilities: &str) -> Result<ListReading, Failure> {
             let ask = |method: Method, _| {
-                let answer = (self.answer)(self.asked.fetch_add(1, Ordering::Relaxed), &method);
-                async { answer.map(|json| RawJson::parse(json).unwrap()) }.boxed()
+                let response = (self.response)(self.asked.fetch_add(1, Ordering::Relaxed), &method);
+                async { response.map(|json| RawJson::parse(json).unwrap()) }.boxed()
             };
-            let description =
-                ServerDescription { offers: RawObject::parse(offers).unwrap(), instructions: None };
+            let description = ServerDescription {
+                capabilities: RawObject::parse(capabilities).unwrap(),
+                instructions: None,
+            };
             let options = UpstreamOptions::new(config::Upstream::new("up"), config::Gateway::default());
             collect(&ask, &description, &options, &ListKind::ALL).await
         }
     }
 
-    async fn read(pages: &Pages, offers: &str) -> Lists {
-        read_with_notes(pages, offers).await.0
+    async fn read(pages: &Pages, capabilities: &str) -> Lists {
+        read_with_notes(pages, capabilities).await.0
     }
 
-    async fn read_with_notes(pages: &Pages, offers: &str) -> (Lists, Vec<String>) {
+    async fn read_with_notes(pages: &Pages, capabilities: &str) -> (Lists, Vec<String>) {
         let mut lists = Lists::default();
-        let mut read = pages.collect(offers).await.unwrap();
+        let mut read = pages.collect(capabilities).await.unwrap();
         read.put_into(&mut lists);
         (lists, read.notes)
     }
 
     #[tokio::test]
     async fn tools_of_a_server_that_declares_nothing_are_listed() {
-        let answer = |_, method: &str| match method {
+        let response = |_, method: &str| match method {
             "tools/list" => Ok(r#"{"tools":[{"name":"a"},{"name":"b","inputSchema":7}]}"#.into()),
             _ => panic!("{method} was asked"),
         };
-        let (lists, notes) = read_with_notes(&Pages { asked: AtomicUsize::new(0), answer }, "{}").await;
+        let (lists, notes) = read_with_notes(&Pages { asked: AtomicUsize::new(0), response }, "{}").await;
         let names: Vec<&str> = lists[0].iter().map(|item| &*item.key).collect();
         assert_eq!(names, ["a"]);
         let left_out = r#"tool "b": inputSchema is not an object: it is left out"#;
         assert_eq!(notes, [left_out, "it offers tools but does not declare the capability \"tools\""]);
         let refuses = |_, _: &str| Err(Failure::Refused(RpcError::new(code::METHOD_NOT_FOUND, "no")));
-        let pages = Pages { asked: AtomicUsize::new(0), answer: refuses };
+        let pages = Pages { asked: AtomicUsize::new(0), response: refuses };
         assert!(read(&pages, "{}").await[0].is_empty());
     }
 
     #[tokio::test]
     async fn a_list_that_fails_takes_no_other_away_but_the_end_of_the_connection_does() {
         let all = r#"{"tools":{},"prompts":{},"resources":{}}"#;
-        let answer = |_, method: &str| match method {
+        let response = |_, method: &str| match method {
             "tools/list" => Ok(r#"{"tools":[{"name":"a"}]}"#.into()),
             "prompts/list" => Ok(r#"{"prompts":{}}"#.into()),
             "resources/list" => Err(Failure::Late(BESIDE_TOOLS)),
             _ => Ok(r#"{"resourceTemplates":[{"name":"t","uriTemplate":"a:{b}"}]}"#.into()),
         };
         let mut lists = Lists::default();
-        let pages = Pages { asked: AtomicUsize::new(0), answer };
+        let pages = Pages { asked: AtomicUsize::new(0), response };
         let mut read = pages.collect(all).await.unwrap();
         read.put_into(&mut lists);
         assert_eq!(lists.map(|list| list.len()), [1, 0, 0, 1]);
         let failed: Vec<ListKind> = read.failed.iter().map(|(kind, _)| *kind).collect();
         assert_eq!(failed, [ListKind::Prompts, ListKind::Resources]);
         let over = |_, _: &str| Err(Failure::Closed("its process ended".into()));
-        let pages = Pages { asked: AtomicUsize::new(0), answer: over };
+        let pages = Pages { asked: AtomicUsize::new(0), response: over };
         assert!(pages.collect(all).await.is_err());
     }
 
@@ -233,7 +235,7 @@ mod tests {
     async fn all_pages_are_read_and_sorted() {
         let pages = Pages {
             asked: AtomicUsize::new(0),
-            answer: |at, _| {
+            response: |at, _| {
                 Ok(match at {
                     0 => r#"{"tools":[{"name":"b"},{"name":"a"}],"nextCursor":"2"}"#.into(),
                     _ => r#"{"tools":[{"name":"c"},{"name":"b"},7]}"#.into(),
@@ -249,7 +251,7 @@ mod tests {
     async fn a_repeated_cursor_ends_the_list() {
         let pages = Pages {
             asked: AtomicUsize::new(0),
-            answer: |at, _| Ok(format!(r#"{{"tools":[{{"name":"t{at}"}}],"nextCursor":"same"}}"#)),
+            response: |at, _| Ok(format!(r#"{{"tools":[{{"name":"t{at}"}}],"nextCursor":"same"}}"#)),
         };
         let lists = read(&pages, r#"{"tools":{}}"#).await;
         assert_eq!((lists[0].len(), pages.asked.load(Ordering::Relaxed)), (2, 2));
@@ -259,7 +261,7 @@ mod tests {
     async fn resources_without_templates_are_fine_and_undeclared_lists_are_not_asked() {
         let pages = Pages {
             asked: AtomicUsize::new(0),
-            answer: |_, method| match method {
+            response: |_, method| match method {
                 "resources/list" => Ok(r#"{"resources":[{"uri":"a:b"}]}"#.into()),
                 _ => Err(Failure::Refused(RpcError::new(code::METHOD_NOT_FOUND, "no"))),
             },

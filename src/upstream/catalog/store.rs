@@ -20,7 +20,7 @@ pub(in crate::upstream) type Lists = [Vec<Item>; 4];
 #[derive(Clone, Debug, Default)]
 pub(in crate::upstream) struct ServerDescription {
     /// Its capabilities.
-    pub(in crate::upstream) offers: RawObject,
+    pub(in crate::upstream) capabilities: RawObject,
     /// Its instructions.
     pub(in crate::upstream) instructions: Option<Arc<str>>,
 }
@@ -30,27 +30,27 @@ impl ServerDescription {
     pub(in crate::upstream) fn read(result: &RawJson) -> Result<ServerDescription, Failure> {
         let invalid = |error: serde_json::Error| Failure::invalid(format!("capabilities: {error}"));
         let members = result.to_object().map_err(invalid)?;
-        let offers = match members.get("capabilities") {
+        let capabilities = match members.get("capabilities") {
             Some(value) => value.to_object().map_err(invalid)?,
             None => RawObject::new(),
         };
-        Ok(ServerDescription { offers, instructions: members.text("instructions").map(Arc::from) })
+        Ok(ServerDescription { capabilities, instructions: members.text("instructions").map(Arc::from) })
     }
 
     /// The part that works across the eras: each has tasks of its own kind.
     fn without_tasks(&self) -> ServerDescription {
-        let mut offers = self.offers.clone();
-        offers.remove("tasks");
-        if let Ok(Some(mut extensions)) = offers.read::<RawObject>("extensions") {
+        let mut capabilities = self.capabilities.clone();
+        capabilities.remove("tasks");
+        if let Ok(Some(mut extensions)) = capabilities.read::<RawObject>("extensions") {
             extensions.remove(TASKS_EXTENSION);
-            offers.set("extensions", extensions.to_raw());
+            capabilities.set("extensions", extensions.to_raw());
         }
-        ServerDescription { offers, instructions: self.instructions.clone() }
+        ServerDescription { capabilities, instructions: self.instructions.clone() }
     }
 
     /// Whether the capability `name` is declared.
-    pub(in crate::upstream) fn offers(&self, name: &str) -> bool {
-        self.offers.get(name).is_some_and(|value| value.get() != "null")
+    pub(in crate::upstream) fn has_capability(&self, name: &str) -> bool {
+        self.capabilities.get(name).is_some_and(|value| value.get() != "null")
     }
 }
 
@@ -131,7 +131,7 @@ impl CatalogStore {
 fn publish(sender: &watch::Sender<Arc<Catalog>>, description: &ServerDescription, lists: &Lists) {
     sender.send_if_modified(|catalog| {
         let next = Catalog {
-            offers: ServerCapabilities(description.offers.clone()),
+            capabilities: ServerCapabilities(description.capabilities.clone()),
             instructions: description.instructions.clone(),
             tools: list(catalog, lists, 0),
             prompts: list(catalog, lists, 1),
@@ -139,7 +139,7 @@ fn publish(sender: &watch::Sender<Arc<Catalog>>, description: &ServerDescription
             templates: list(catalog, lists, 3),
         };
         let alike = ListKind::ALL.iter().all(|kind| catalog.list(*kind).version == next.list(*kind).version)
-            && catalog.offers.0.to_raw().get() == next.offers.0.to_raw().get()
+            && catalog.capabilities.0.to_raw().get() == next.capabilities.0.to_raw().get()
             && catalog.instructions == next.instructions;
         *catalog = Arc::new(next);
         !alike
@@ -182,14 +182,16 @@ mod tests {
         let catalogs = CatalogStore::default();
         assert!(catalogs.may_support(Era::Modern));
         catalogs.unspoken(Era::Modern);
-        let offers = r#"{"tools":{},"tasks":{},"extensions":{"io.modelcontextprotocol/tasks":{},"x":{}}}"#;
-        let description = ServerDescription { offers: RawObject::parse(offers).unwrap(), instructions: None };
+        let capabilities =
+            r#"{"tools":{},"tasks":{},"extensions":{"io.modelcontextprotocol/tasks":{},"x":{}}}"#;
+        let description =
+            ServerDescription { capabilities: RawObject::parse(capabilities).unwrap(), instructions: None };
         let lists: Lists = [vec![item(r#"{"name":"a"}"#)], vec![], vec![], vec![]];
         catalogs.publish(Era::Legacy, &description, &lists);
         let shown = catalogs.newest(Era::Modern);
         assert_eq!(shown.tools.items.len(), 1);
-        assert_eq!(shown.offers.0.to_raw().get(), r#"{"tools":{},"extensions":{"x":{}}}"#);
-        assert_eq!(catalogs.newest(Era::Legacy).offers.0.to_raw().get(), offers);
+        assert_eq!(shown.capabilities.0.to_raw().get(), r#"{"tools":{},"extensions":{"x":{}}}"#);
+        assert_eq!(catalogs.newest(Era::Legacy).capabilities.0.to_raw().get(), capabilities);
         assert!(!catalogs.era_support(Era::Modern) && catalogs.is_known());
     }
 }

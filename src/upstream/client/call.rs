@@ -1,4 +1,4 @@
-//! Requests at an upstream, from the first byte out to the answer: those of clients, and our own.
+//! Requests at an upstream, from the first byte out to the response: those of clients, and our own.
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -24,19 +24,19 @@ use crate::upstream::permits::RequestPermit;
 use crate::upstream::transport::{Incoming, IncomingStream};
 use crate::util::timer::Deadline;
 
-/// Longest wait for progress after the answer, if the upstream reports it on another stream.
+/// Longest wait for progress after the response, if the upstream reports it on another stream.
 const LAST_PROGRESS: Duration = Duration::from_millis(10);
-/// Longest wait for the end of an event stream after the answer.
+/// Longest wait for the end of an event stream after the response.
 const STREAM_END: Duration = Duration::from_millis(100);
-/// Longest time for which first calls wait for the answers to what the upstream asked before.
+/// Longest time for which first calls wait for the responses to what the upstream asked before.
 const INTRODUCTION_MAX: Duration = Duration::from_secs(3);
 
 impl McpClient {
     /// Serves one request of a client, which holds `permit` until the upstream is done with it. Names, ids
-    /// and tokens of others cannot be touched by its answer.
+    /// and tokens of others cannot be touched by its response.
     ///
     /// # Errors
-    /// The upstream's own error, or the reason why there is no answer.
+    /// The upstream's own error, or the reason why there is no response.
     pub(in crate::upstream) async fn call(
         self: &Arc<Self>,
         request: &Request,
@@ -60,7 +60,7 @@ impl McpClient {
         outcome
     }
 
-    /// A copy of a traced request with the span of this call, and with its place in the trace for the
+    /// A copy of a traced request with the span of this call, and with its index in the trace for the
     /// upstream.
     fn traced(&self, request: &Request) -> Option<Box<Request>> {
         let span = request.meta.span.as_ref()?.begin_call(request.span_name())?;
@@ -91,30 +91,31 @@ impl McpClient {
         let mut replies = self.send_introduced(message, request, era);
         let mut forwarder = Forwarder::new(caller, responder, self);
         let outcome = loop {
-            let (is_asked, asking) = (responder.is_asking(), forwarder.is_asking() || responder.is_asking());
+            let (is_asked, shared) =
+                (responder.awaits_input(), forwarder.awaits_input() || responder.awaits_input());
             let reply = tokio::select! {
                 biased;
                 inbound = next_of(&mut inbox) => {
                     forwarder.take(inbound).await?;
                     continue;
                 }
-                outcome = pending.answered() => break outcome,
+                outcome = pending.responded() => break outcome,
                 reply = replies.next() => reply,
-                () = forwarder.drive(), if asking => continue,
-                () = responder.answered(), if is_asked => continue,
-                () = Deadline::after(silence), if !asking => return Err(Failure::Late(silence)),
+                () = forwarder.drive(), if shared => continue,
+                () = responder.input_received(), if is_asked => continue,
+                () = Deadline::after(silence), if !shared => return Err(Failure::Late(silence)),
             };
             match pending.take(reply)? {
                 Incoming::Message(bytes) => {
-                    let mut answer = None;
+                    let mut response = None;
                     for bytes in batch(bytes) {
                         match self.take_own(&bytes, request, &owner, &mut pending) {
-                            Own::Answer(outcome) => answer = Some(outcome),
+                            Own::Response(outcome) => response = Some(outcome),
                             Own::ForClient(inbound) => forwarder.take(inbound).await?,
                             Own::Nothing => {}
                         }
                     }
-                    if let Some(outcome) = answer {
+                    if let Some(outcome) = response {
                         break outcome;
                     }
                 }
@@ -155,18 +156,18 @@ impl McpClient {
         Box::pin(sent.flatten_stream())
     }
 
-    /// Waits in bounded time until the upstream has the answers to what it asked before the first call.
+    /// Waits in bounded time until the upstream has the responses to what it asked before the first call.
     async fn introduce(self: &Arc<Self>) {
-        let answered = async {
-            // Questions that it asked before it read this arrive before its answer.
+        let responded = async {
+            // Server requests that it asked before it read this arrive before its response.
             let _ = self.check().await;
             let early = std::mem::take(&mut *self.early.lock());
-            early.into_iter().for_each(|question| self.take_request(question));
-            self.questions.close();
-            self.questions.wait().await;
+            early.into_iter().for_each(|server_request| self.take_request(server_request));
+            self.server_requests.close();
+            self.server_requests.wait().await;
         };
-        if tokio::time::timeout(INTRODUCTION_MAX, answered).await.is_err() {
-            // The client may have answered just now: a parked call does not see the time pass.
+        if tokio::time::timeout(INTRODUCTION_MAX, responded).await.is_err() {
+            // The client may have answered just now: a suspended call does not see the time pass.
             tokio::time::sleep(APPLYING).await;
         }
     }
@@ -174,7 +175,7 @@ impl McpClient {
     /// Puts a request of our own and waits at most `within` for its result.
     ///
     /// # Errors
-    /// The upstream's own error, or the reason why there is no answer.
+    /// The upstream's own error, or the reason why there is no response.
     pub(in crate::upstream) async fn ask(
         self: &Arc<Self>,
         era: Era,
@@ -216,17 +217,17 @@ impl McpClient {
         let mut replies = self.transport.request(encoded(pending.id, &request), &request, era);
         loop {
             let reply = tokio::select! {
-                outcome = pending.answered() => return outcome,
+                outcome = pending.responded() => return outcome,
                 reply = replies.next() => reply,
             };
             let Incoming::Message(bytes) = pending.take(reply)? else { continue };
             for bytes in batch(bytes) {
                 match self.read(&bytes) {
-                    Ok(Message::Response(response)) if is_answer(&response, pending.id) => {
+                    Ok(Message::Response(response)) if is_response(&response, pending.id) => {
                         return response.outcome.map_err(|error| Failure::Refused(error_of(&error)));
                     }
                     Ok(message) => self.take_message(message),
-                    Err((_, error)) => pending.skip(format!("cannot read its answer: {}", error.message)),
+                    Err((_, error)) => pending.skip(format!("cannot read its response: {}", error.message)),
                 }
             }
         }
@@ -241,18 +242,18 @@ impl McpClient {
         pending: &mut PendingRequest,
     ) -> Own {
         match self.read(bytes) {
-            Ok(Message::Response(response)) if is_answer(&response, pending.id) => {
+            Ok(Message::Response(response)) if is_response(&response, pending.id) => {
                 let outcome = response.outcome.map_err(|error| Failure::Refused(error_of(&error)));
-                pending.answered_on_stream(&outcome, owner);
-                Own::Answer(outcome)
+                pending.responded_on_stream(&outcome, owner);
+                Own::Response(outcome)
             }
             Ok(Message::Request(_)) if pending.era == Era::Modern => {
                 self.state.invalid("a request in the modern era");
                 Own::Nothing
             }
-            Ok(Message::Request(question)) if question.method != Method::Ping => {
-                self.requests().elicitations.asked(&question, owner);
-                Own::ForClient(Inbound::Request(Box::new(question), self.questions.token()))
+            Ok(Message::Request(server_request)) if server_request.method != Method::Ping => {
+                self.requests().elicitations.asked(&server_request, owner);
+                Own::ForClient(Inbound::Request(Box::new(server_request), self.server_requests.token()))
             }
             Ok(Message::Notification(notification)) => {
                 self.take_own_notification(notification, request, pending)
@@ -262,15 +263,15 @@ impl McpClient {
                 Own::Nothing
             }
             Err((id, error)) => {
-                let why = format!("cannot read its answer: {}", error.message);
+                let reason = format!("cannot read its response: {}", error.message);
                 if id.and_then(|id| number(&id)) != Some(pending.id) {
-                    // The answer may still arrive.
-                    pending.skip(why);
+                    // The response may still arrive.
+                    pending.skip(reason);
                     return Own::Nothing;
                 }
-                self.state.invalid(&why);
+                self.state.invalid(&reason);
                 pending.stage = Stage::Absent;
-                Own::Answer(Err(Failure::invalid(why)))
+                Own::Response(Err(Failure::invalid(reason)))
             }
         }
     }
@@ -306,7 +307,7 @@ impl McpClient {
     }
 }
 
-/// Reads a stream to its end, which follows the answer, so that its connection can be reused.
+/// Reads a stream to its end, which follows the response, so that its connection can be reused.
 fn finish(mut replies: IncomingStream) {
     if replies.next().now_or_never().is_none() {
         let rest = async move { while let Some(Ok(Incoming::Message(_))) = replies.next().await {} };
@@ -317,7 +318,7 @@ fn finish(mut replies: IncomingStream) {
 
 /// Meaning of a message on a request's own stream.
 enum Own {
-    Answer(Outcome),
+    Response(Outcome),
     ForClient(Inbound),
     Nothing,
 }
@@ -328,10 +329,10 @@ fn encoded(id: u64, request: &Request) -> Bytes {
     encode_call(&Id::from_number(id), &request.method, retokened.as_ref().unwrap_or(&request.params))
 }
 
-/// Whether this is the answer to our request `id`, on its own stream.
-fn is_answer(response: &Response, id: u64) -> bool {
+/// Whether this is the response to our request `id`, on its own stream.
+fn is_response(response: &Response, id: u64) -> bool {
     match &response.id {
-        Some(answered) => number(answered) == Some(id),
+        Some(responded) => number(responded) == Some(id),
         // An error about a message with an unreadable id: this stream has only one request.
         None => response.outcome.is_err(),
     }

@@ -22,10 +22,10 @@ type Known = VecDeque<(Box<str>, Arc<dyn SessionPort>)>;
 pub(super) struct ElicitationOwners(Mutex<Known>);
 
 impl ElicitationOwners {
-    /// A question is sent to `owner`.
-    pub(super) fn asked(&self, question: &Request, owner: &RequestOwner) {
-        if question.method == Method::CreateElicitation {
-            self.remember(question.params.text("elicitationId").map(String::from), owner);
+    /// A server request is sent to `owner`.
+    pub(super) fn asked(&self, server_request: &Request, owner: &RequestOwner) {
+        if server_request.method == Method::CreateElicitation {
+            self.remember(server_request.params.text("elicitationId").map(String::from), owner);
         }
     }
 

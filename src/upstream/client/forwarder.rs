@@ -1,8 +1,8 @@
 //! Forwards the messages that an upstream sends before the result of a request (progress, log lines,
-//! questions) to the client.
+//! server requests) to the client.
 //!
 //! Notifications pass unchanged. Requests of the upstream are sent to the client, several at the same time,
-//! and the answers return with the upstream's own ids. If a client cannot be asked, the upstream gets an
+//! and the responses return with the upstream's own ids. If a client cannot be asked, the upstream gets an
 //! error, never silence.
 
 use std::collections::HashMap;
@@ -18,16 +18,16 @@ use tokio_util::sync::CancellationToken;
 use tokio_util::task::task_tracker::TaskTrackerToken;
 
 use crate::mcp::{
-    Caller, Era, Id, LogLevel, Meta, Method, Question, RawJson, RawObject, Request, Responder, RpcError,
+    Caller, Era, Id, LogLevel, Meta, Method, RawJson, RawObject, Request, Responder, RpcError, ServerRequest,
     ServerRequestError, code, encode_error, encode_result,
 };
 use crate::upstream::failure::Failure;
 
-use super::{McpClient, question_tokens};
+use super::{McpClient, progress_tokens};
 
-/// Most open questions of one request to its client.
-const ASKS_MAX: usize = 16;
-/// Time for the upstream to apply an answer: it may have to look at the folders that it names.
+/// Most open server requests of one request to its client.
+const SERVER_REQUESTS_OPEN_MAX: usize = 16;
+/// Time for the upstream to apply a response: it may have to look at the folders that it names.
 pub(super) const APPLYING: Duration = Duration::from_millis(50);
 
 type Task<'a> = Pin<Box<dyn Future<Output = Id> + Send + 'a>>;
@@ -42,9 +42,9 @@ pub(super) enum Inbound {
         /// Its params.
         params: RawObject,
     },
-    /// A question to the client, which counts as open.
+    /// A server request to the client, which counts as open.
     Request(Box<Request>, TaskTrackerToken),
-    /// The upstream has cancelled its question.
+    /// The upstream has cancelled its server request.
     RequestCancelled(Id),
 }
 
@@ -79,7 +79,7 @@ pub(super) struct Forwarder<'a> {
     caller: &'a Caller,
     responder: &'a Responder,
     client: &'a Arc<McpClient>,
-    /// Made with the first question.
+    /// Made with the first server request.
     tasks: Option<FuturesUnordered<Task<'a>>>,
     open: HashMap<Id, CancellationToken>,
 }
@@ -93,12 +93,12 @@ impl<'a> Forwarder<'a> {
         Forwarder { caller, responder, client, tasks: None, open: HashMap::new() }
     }
 
-    /// Whether a question to the client is open.
-    pub(super) fn is_asking(&self) -> bool {
+    /// Whether a server request to the client is open.
+    pub(super) fn awaits_input(&self) -> bool {
         self.tasks.as_ref().is_some_and(|tasks| !tasks.is_empty())
     }
 
-    /// Drives the open questions; pends while there are none.
+    /// Drives the open server requests; pends while there are none.
     pub(super) async fn drive(&mut self) {
         match self.tasks.get_or_insert_default().next().await {
             Some(id) => {
@@ -108,9 +108,9 @@ impl<'a> Forwarder<'a> {
         }
     }
 
-    /// Sends the last questions before the answer, where they outlive the call.
+    /// Sends the last server requests before the response, where they outlive the call.
     pub(super) async fn finish(&mut self) {
-        while self.client.sink.caller().is_some() && self.is_asking() {
+        while self.client.sink.caller().is_some() && self.awaits_input() {
             self.drive().await;
         }
     }
@@ -125,17 +125,17 @@ impl<'a> Forwarder<'a> {
                 if method == Method::LogMessage && !wants(self.caller, &params) {
                     return Ok(());
                 }
-                let params = self.client.state.shown(self.caller, &method, params);
+                let params = self.client.state.expose(self.caller, &method, params);
                 Ok(self.responder.notify(&method, &params.to_raw()).await?)
             }
-            Inbound::Request(question, open) => match refusal(self.caller, &question) {
-                Some(fault) => {
+            Inbound::Request(server_request, open) => match refusal(self.caller, &server_request) {
+                Some(error) => {
                     // Not awaited: the call is over.
-                    self.client.transport.try_send(encode_error(&question.id, &fault));
-                    Err(Failure::Refused(fault))
+                    self.client.transport.try_send(encode_error(&server_request.id, &error));
+                    Err(Failure::Refused(error))
                 }
                 None => {
-                    self.ask(*question, open);
+                    self.ask(*server_request, open);
                     Ok(())
                 }
             },
@@ -150,15 +150,18 @@ impl<'a> Forwarder<'a> {
 
     fn ask(&mut self, request: Request, open: TaskTrackerToken) {
         let (id, responder, client) = (request.id.clone(), self.responder, self.client);
-        let refused = match may_ask(self.caller, responder.can_ask(), &request) {
-            Ok(()) if self.open.len() >= ASKS_MAX || self.open.contains_key(&id) => Some(RpcError::internal(
-                format!("{ASKS_MAX} questions of this request are open, or this id is among them"),
-            )),
+        let refused = match check_server_request(self.caller, responder.accepts_requests(), &request) {
+            Ok(()) if self.open.len() >= SERVER_REQUESTS_OPEN_MAX || self.open.contains_key(&id) => {
+                Some(RpcError::internal(format!(
+                    "{SERVER_REQUESTS_OPEN_MAX} server requests of this request are open, or this id is \
+                     among them"
+                )))
+            }
             Ok(()) => None,
-            Err(fault) => Some(fault),
+            Err(failure) => Some(failure),
         };
-        if let Some(fault) = refused {
-            let message = encode_error(&id, &fault);
+        if let Some(failure) = refused {
+            let message = encode_error(&id, &failure);
             self.tasks.get_or_insert_default().push(Box::pin(async move {
                 let _ = client.transport.send(message).await;
                 id
@@ -167,57 +170,62 @@ impl<'a> Forwarder<'a> {
         }
         let cancelled = CancellationToken::new();
         self.open.insert(id.clone(), cancelled.clone());
-        let (method, params) = client.question(self.caller, request);
-        // Where the connection belongs to the client's session, the question outlives the call.
+        let (method, params) = client.server_request(self.caller, request);
+        // Where the connection belongs to the client's session, the server request outlives the call.
         let is_own = client.sink.caller().is_some();
         self.tasks.get_or_insert_default().push(Box::pin(async move {
             let _open = open;
-            let answer = if is_own {
+            let response = if is_own {
                 match responder.put(&method, params.as_ref()).await {
-                    Ok(question) => {
-                        client.await_answer(id.clone(), question, cancelled);
+                    Ok(server_request) => {
+                        client.await_response(id.clone(), server_request, cancelled);
                         return id;
                     }
                     Err(error) => Err(error),
                 }
             } else {
                 tokio::select! {
-                    answer = responder.ask(&method, params.as_ref()) => answer,
+                    response = responder.ask(&method, params.as_ref()) => response,
                     () = cancelled.cancelled() => return id,
                 }
             };
-            let _ = client.transport.send(encode_answer(&id, answer)).await;
+            let _ = client.transport.send(encode_response(&id, response)).await;
             id
         }));
     }
 }
 
 impl McpClient {
-    /// Method and params of a question as `caller` gets it.
-    pub(super) fn question(&self, caller: &Caller, request: Request) -> (Method, Option<RawJson>) {
-        let params = self.state.shown(caller, &request.method, request.params);
-        let params = question_tokens::shown(self.state.name(), params);
+    /// Method and params of a server request as `caller` gets it.
+    pub(super) fn server_request(&self, caller: &Caller, request: Request) -> (Method, Option<RawJson>) {
+        let params = self.state.expose(caller, &request.method, request.params);
+        let params = progress_tokens::expose(self.state.name(), params);
         (request.method, (!params.is_empty()).then(|| params.to_raw()))
     }
 
-    /// Passes the answer to `question` on to the upstream, under its own `id`, whenever it comes.
-    pub(super) fn await_answer(self: &Arc<Self>, id: Id, question: Question, cancelled: CancellationToken) {
+    /// Passes the response to `server_request` on to the upstream, under its own `id`, whenever it comes.
+    pub(super) fn await_response(
+        self: &Arc<Self>,
+        id: Id,
+        server_request: ServerRequest,
+        cancelled: CancellationToken,
+    ) {
         let (client, longest) = (self.clone(), Duration::from_millis(self.state.options.call_max_ms));
-        self.questions.spawn(async move {
-            let answer = tokio::select! {
-                answer = question.answer() => answer,
+        self.server_requests.spawn(async move {
+            let response = tokio::select! {
+                response = server_request.response() => response,
                 () = tokio::time::sleep(longest) => Err(ServerRequestError::Disconnected),
                 () = cancelled.cancelled() => return,
                 () = client.closed.cancelled() => return,
             };
-            let _ = client.transport.send(encode_answer(&id, answer)).await;
+            let _ = client.transport.send(encode_response(&id, response)).await;
             tokio::time::sleep(APPLYING).await;
         });
     }
 }
 
-fn encode_answer(id: &Id, answer: Result<RawJson, ServerRequestError>) -> Bytes {
-    match answer {
+fn encode_response(id: &Id, response: Result<RawJson, ServerRequestError>) -> Bytes {
+    match response {
         Ok(result) => encode_result(id, &result),
         Err(ServerRequestError::Refused(error)) => {
             let error = error.get();
@@ -227,19 +235,19 @@ fn encode_answer(id: &Id, answer: Result<RawJson, ServerRequestError>) -> Bytes 
     }
 }
 
-/// Whether this client takes this question.
-pub(in crate::upstream) fn may_ask(
+/// Whether this client takes this server request.
+pub(in crate::upstream) fn check_server_request(
     caller: &Caller,
-    can_ask: bool,
+    accepts_requests: bool,
     request: &Request,
 ) -> Result<(), RpcError> {
-    if caller.era() == Era::Modern || !can_ask {
+    if caller.era() == Era::Modern || !accepts_requests {
         return Err(RpcError::method_not_found(Era::Legacy, &request.method));
     }
     match caller.capabilities.lacks(&request.method, request.params.text("mode").as_deref()) {
         Some(needed) => {
-            let why = format!("{}: the client has not declared the capability {needed}", request.method);
-            Err(RpcError::new(code::METHOD_NOT_FOUND, why))
+            let reason = format!("{}: the client has not declared the capability {needed}", request.method);
+            Err(RpcError::new(code::METHOD_NOT_FOUND, reason))
         }
         None => Ok(()),
     }
@@ -255,11 +263,12 @@ pub(in crate::upstream) fn wants(caller: &Caller, params: &RawObject) -> bool {
 }
 
 /// The error for a modern client whose upstream asks for what the client has not declared; `None` for a
-/// question that it takes, and for all other clients.
-fn refusal(caller: &Caller, question: &Request) -> Option<RpcError> {
+/// server request that it takes, and for all other clients.
+fn refusal(caller: &Caller, server_request: &Request) -> Option<RpcError> {
     if caller.era() == Era::Modern || caller.session.is_some() {
         return None;
     }
-    let lacks = caller.capabilities.lacks(&question.method, question.params.text("mode").as_deref());
+    let lacks =
+        caller.capabilities.lacks(&server_request.method, server_request.params.text("mode").as_deref());
     lacks.map(|required| RpcError::capability_missing(&required))
 }

@@ -61,11 +61,12 @@ fn client_info() -> RawJson {
     raw(&serde_json::json!({ "name": "erlmcp-node", "version": env!("CARGO_PKG_VERSION") }))
 }
 
-/// Params of `initialize` for a connection of the node. If it `asks` clients, one that lacks the capability
-/// answers with an error. A process that clients share has no `roots`: it may take those of one for all.
-pub(in crate::upstream) fn initialize_for_node(asks: bool, has_roots: bool) -> RawObject {
+/// Params of `initialize` for a connection of the node. If it `server_requests` clients, one that lacks the
+/// capability responds with an error. A process that clients share has no `roots`: it may take those of one
+/// for all.
+pub(in crate::upstream) fn initialize_for_node(server_requests: bool, has_roots: bool) -> RawObject {
     let mut capabilities = RawObject::new();
-    if asks {
+    if server_requests {
         capabilities.set("elicitation", raw(&serde_json::json!({ "form": {}, "url": {} })));
         capabilities.set("sampling", raw(&serde_json::json!({})));
     }
@@ -98,7 +99,7 @@ fn read_initialized(result: &RawJson) -> Result<(ServerDescription, Version), Fa
     let members = members.map_err(|error| Failure::invalid(format!("initialize: {error}")))?;
     let text = members.text("protocolVersion").unwrap_or_default();
     let version = Version::known(&text).filter(|version| version.era() == Era::Legacy);
-    let other = || Failure::invalid(format!("initialize: it answers with revision {text:?}"));
+    let other = || Failure::invalid(format!("initialize: it responds with revision {text:?}"));
     let version = version.ok_or_else(other)?;
     Ok((ServerDescription::read(result)?, version))
 }
@@ -137,7 +138,7 @@ pub(super) fn own_request(era: Era, method: Method, mut params: RawObject) -> Re
 /// # Errors
 /// The error in the result, or that it supports none of our modern revisions.
 fn read_discovered(result: &RawJson) -> Result<ServerDescription, Failure> {
-    let invalid = |why: String| Failure::invalid(format!("server/discover: {why}"));
+    let invalid = |reason: String| Failure::invalid(format!("server/discover: {reason}"));
     let members = result.to_object().map_err(|error| invalid(error.to_string()))?;
     let versions = members.read::<Vec<String>>("supportedVersions");
     let versions =
@@ -156,7 +157,7 @@ pub(in crate::upstream) fn listen_params(
 ) -> Option<RawObject> {
     let mut filter = RawObject::new();
     for kind in ListKind::ALL {
-        let member = description.offers.get(kind.capability()).and_then(|value| value.to_object().ok());
+        let member = description.capabilities.get(kind.capability()).and_then(|value| value.to_object().ok());
         if member.and_then(|member| member.read("listChanged").ok().flatten()) == Some(true) {
             filter.set(kind.filter(), raw(&true));
         }

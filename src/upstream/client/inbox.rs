@@ -1,4 +1,4 @@
-//! Inbox of one running request: messages of the upstream before its answer, in bounded space.
+//! Inbox of one running request: messages of the upstream before its response, in bounded space.
 //!
 //! The reader of the upstream never waits for a client: messages without room are refused and counted.
 

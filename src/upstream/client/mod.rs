@@ -1,7 +1,7 @@
-//! MCP client of an upstream: one connection, with our own ids, and each answer to its caller.
+//! MCP client of an upstream: one connection, with our own ids, and each response to its caller.
 //!
 //! The reader never waits for our clients: messages that a slow client does not take are dropped and counted,
-//! so no other client is delayed. Unknown ids, repeated answers and invalid data are counted and change
+//! so no other client is delayed. Unknown ids, repeated responses and invalid data are counted and change
 //! nothing. A message without a request goes to the only client to which it can belong, or is dropped (see
 //! [`request_table`]).
 
@@ -13,7 +13,7 @@ mod inbox;
 mod numbers;
 mod open_tasks;
 mod pending_request;
-pub(super) mod question_tokens;
+pub(super) mod progress_tokens;
 mod request_table;
 mod unrequested;
 
@@ -37,14 +37,14 @@ use super::failure::{Failure, HttpRefusal, too_long};
 use super::transport::{Connection, Incoming, IncomingStream, Transport};
 use super::upstream_state::UpstreamState;
 
-pub(super) use forwarder::{may_ask, wants};
+pub(super) use forwarder::{check_server_request, wants};
 pub(super) use request_table::RequestTable;
 
 /// After the connection is over, how long a child's last output is still read (and dropped), so that it is
 /// not stuck with it.
 const DRAIN: Duration = Duration::from_secs(5);
 
-/// Longest wait for the answer to the question whether an upstream is there.
+/// Longest wait for the response to the question whether an upstream is there.
 const PING_MAX: Duration = Duration::from_secs(5);
 
 /// Receiver of notifications that concern no running request. Must not wait.
@@ -73,18 +73,18 @@ pub(super) struct McpClient {
     is_legacy: AtomicBool,
     /// It has answered `server/discover`.
     is_modern: AtomicBool,
-    /// It has answered a client, or reported that the session is lost, so it is alive.
+    /// It has responded to a client, or reported that the session is lost, so it is alive.
     has_served: AtomicBool,
-    /// Calls in a row without an answer in time.
+    /// Calls in a row without a response in time.
     late: AtomicU32,
     /// Messages that have arrived: a new one shows that the upstream is alive.
     heard: AtomicU64,
     suspected: Notify,
-    /// Set when calls need not wait for the answers to what the upstream asks at its start.
+    /// Set when calls need not wait for the responses to what the upstream asks at its start.
     introduced: OnceCell<()>,
-    /// Questions of the upstream that were not answered yet, or a moment ago.
-    questions: TaskTracker,
-    /// Questions that came before the first call, to a client that only calls can ask.
+    /// Server requests of the upstream that have no response yet, or a moment ago.
+    server_requests: TaskTracker,
+    /// Server requests that came before the first call, to a client that only calls can ask.
     early: Mutex<Vec<Request>>,
 }
 
@@ -113,7 +113,7 @@ impl McpClient {
             heard: AtomicU64::new(0),
             suspected: Notify::new(),
             introduced: OnceCell::new_with(is_introduced.then_some(())),
-            questions: TaskTracker::new(),
+            server_requests: TaskTracker::new(),
             early: Mutex::default(),
         });
         // Ends with the connection, or when the client is dropped.
@@ -153,8 +153,8 @@ impl McpClient {
         self.has_served.load(Ordering::Relaxed)
     }
 
-    /// Records the result of a call. One that cannot reach the upstream, or several in a row without an
-    /// answer, make it suspect.
+    /// Records the result of a call. One that cannot reach the upstream, or several in a row without a
+    /// response, make it suspect.
     fn note_outcome<T>(&self, outcome: &Result<T, Failure>) {
         let is_suspect = match outcome {
             Ok(_) | Err(Failure::Refused(_)) => {
@@ -178,15 +178,15 @@ impl McpClient {
         }
     }
 
-    /// Resolves when calls make it doubtful that the upstream still answers.
+    /// Resolves when calls make it doubtful that the upstream still responds.
     pub(super) async fn suspected(&self) {
         self.suspected.notified().await;
     }
 
-    /// Sends a request that every server can answer at once.
+    /// Sends a request that every server can serve at once.
     ///
     /// # Errors
-    /// It does not answer.
+    /// It does not respond.
     pub(super) async fn check(self: &Arc<Self>) -> Result<(), Failure> {
         let (era, method) = if self.speaks(Era::Legacy) {
             (Era::Legacy, Method::Ping)
@@ -213,22 +213,22 @@ impl McpClient {
         self.requests().is_at_work()
     }
 
-    /// Accepts no more requests; those that can no longer be answered get `why`.
-    pub(super) fn close(&self, why: &str) {
-        let _ = self.close_reason.set(why.into());
+    /// Accepts no more requests; those that can no longer be answered get `reason`.
+    pub(super) fn close(&self, reason: &str) {
+        let _ = self.close_reason.set(reason.into());
         self.closed.cancel();
         if self.transport.has_own_streams() {
             return;
         }
-        for waiter in self.own_requests.close(why) {
-            let _ = waiter.send(Err(Failure::Closed(why.into())));
+        for waiter in self.own_requests.close(reason) {
+            let _ = waiter.send(Err(Failure::Closed(reason.into())));
         }
     }
 
     /// Closes it and ends the connection in bounded time. Returns all that is known of its end.
-    pub(super) async fn end(&self, why: &str) -> Failure {
-        self.close(why);
-        self.transport.close(self.close_reason().unwrap_or_else(|| why.into())).await
+    pub(super) async fn end(&self, reason: &str) -> Failure {
+        self.close(reason);
+        self.transport.close(self.close_reason().unwrap_or_else(|| reason.into())).await
     }
 
     /// Passes a client's notification on without waiting.
@@ -248,8 +248,8 @@ impl McpClient {
                     match self.read(&bytes) {
                         Ok(message) => self.take_message(message),
                         Err((id, error)) => {
-                            let why = format!("cannot read its answer: {}", error.message);
-                            self.skip(id.or_else(|| numbers::head_id(&bytes)), why);
+                            let reason = format!("cannot read its response: {}", error.message);
+                            self.skip(id.or_else(|| numbers::head_id(&bytes)), reason);
                         }
                     }
                 }
@@ -267,19 +267,19 @@ impl McpClient {
     /// One message of the upstream.
     fn read(&self, bytes: &Bytes) -> Result<Message, (Option<Id>, RpcError)> {
         self.heard().fetch_add(1, Ordering::Relaxed);
-        parse(bytes.clone()).or_else(|fault| match numbers::without_nan(bytes) {
+        parse(bytes.clone()).or_else(|error| match numbers::without_nan(bytes) {
             Some(mended) => {
                 self.state.note_once("it sends NaN or Infinity, which JSON does not have: clients read null");
                 parse(mended)
             }
-            None => Err(fault),
+            None => Err(error),
         })
     }
 
-    /// Counts invalid data; if it was the answer to `id`, that request fails for this reason.
-    fn skip(&self, id: Option<Id>, why: String) {
-        self.state.invalid(&why);
-        self.settle(id, || Err(Failure::invalid(why)));
+    /// Counts invalid data; if it was the response to `id`, that request fails for this reason.
+    fn skip(&self, id: Option<Id>, reason: String) {
+        self.state.invalid(&reason);
+        self.settle(id, || Err(Failure::invalid(reason)));
     }
 
     fn too_long(&self) -> String {
@@ -297,12 +297,12 @@ impl McpClient {
 
     fn take_response(&self, response: Response) {
         if self.transport.has_own_streams() {
-            // An answer counts on the stream of its request alone.
-            self.state.counts.unasked.add(1);
+            // A response counts on the stream of its request alone.
+            self.state.counts.unexpected.add(1);
             return;
         }
         if let (Some(id), Ok(result)) = (response.id.as_ref().and_then(numbers::number), &response.outcome) {
-            self.requests().answered(id, result);
+            self.requests().responded(id, result);
         }
         let outcome = response.outcome.map_err(|error| Failure::Refused(error_of(&error)));
         // A request that the upstream could not read, so it is the only one that runs.
@@ -310,7 +310,7 @@ impl McpClient {
             if [code::PARSE, code::INVALID_REQUEST].contains(&error.code));
         let id = response.id.or_else(|| self.requests().only().filter(|_| is_unread));
         if !self.settle(id, || outcome) {
-            self.state.counts.unasked.add(1);
+            self.state.counts.unexpected.add(1);
         }
     }
 

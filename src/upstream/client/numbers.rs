@@ -65,7 +65,7 @@ pub(super) fn with_trace(params: &RawObject, trace: TraceHeaders) -> RawObject {
     params
 }
 
-/// The id of an answer of which only the head can be read: the members before the first nested value.
+/// The id of a response of which only the head can be read: the members before the first nested value.
 pub(super) fn head_id(head: &[u8]) -> Option<Id> {
     let text = String::from_utf8_lossy(head);
     let mut rest = text.trim_start().strip_prefix('{')?;

@@ -1,7 +1,7 @@
 //! Tasks on which an upstream works after it has answered the calls that created them, and their owners: it
 //! may still send messages about them.
 //!
-//! A task stays here until the upstream reports its end, in any answer or notification.
+//! A task stays here until the upstream reports its end, in any response or notification.
 
 use std::time::Duration;
 
@@ -37,7 +37,7 @@ struct OpenTask {
 
 impl OpenTasks {
     /// The result of a request of `owner`. Returns the owner of a task for which there is no room.
-    pub(super) fn answered(&mut self, owner: &RequestOwner, result: &RawJson) -> Option<RequestOwner> {
+    pub(super) fn responded(&mut self, owner: &RequestOwner, result: &RawJson) -> Option<RequestOwner> {
         match word_of(result)? {
             TaskEvent::Begun(..) if self.0.len() >= AT_WORK_MAX => return Some(owner.clone()),
             TaskEvent::Begun(id, kept) => {
@@ -105,13 +105,13 @@ mod tests {
     fn left(results: &[Value]) -> usize {
         let mut at_work = OpenTasks::default();
         for result in results {
-            assert!(at_work.answered(&RequestOwner::Alone, &raw(result)).is_none());
+            assert!(at_work.responded(&RequestOwner::Alone, &raw(result)).is_none());
         }
         at_work.owners().count()
     }
 
     #[test]
-    fn a_task_stays_until_any_answer_reports_its_end() {
+    fn a_task_stays_until_any_response_reports_its_end() {
         let legacy = json!({"task": {"taskId": "a", "status": "working"}});
         let modern = json!({"resultType": "task", "taskId": "a", "status": "input_required"});
         let came_of = json!({"content": [], "_meta": {RELATED_TASK: {"taskId": "a"}}});
@@ -132,7 +132,7 @@ mod tests {
         let mut at_work = OpenTasks::default();
         let begun = |n| raw(&json!({"task": {"taskId": format!("{n}"), "status": "working"}}));
         let refused =
-            (0..AT_WORK_MAX + 3).filter(|n| at_work.answered(&RequestOwner::Alone, &begun(*n)).is_some());
+            (0..AT_WORK_MAX + 3).filter(|n| at_work.responded(&RequestOwner::Alone, &begun(*n)).is_some());
         assert_eq!(refused.count(), 3);
     }
 }

@@ -1,7 +1,7 @@
 //! A request that runs at an upstream: its progress, and the clean-up if it is dropped.
 //!
-//! A request that is dropped before its answer is cancelled at the upstream and holds its permit for a while,
-//! as the upstream may still be at it.
+//! A request that is dropped before its response is cancelled at the upstream and holds its permit for a
+//! while, as the upstream may still be at it.
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -21,7 +21,7 @@ use super::{McpClient, refusal};
 
 /// Pauses after which a request that was given up is forgotten. A tool that ignores its cancellation may
 /// still ask or report, and no other client should read that.
-const PAUSES_KNOWN: u32 = 6;
+const BACKOFFS_KNOWN: u32 = 6;
 
 /// Progress of a request.
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -33,8 +33,8 @@ pub(super) enum Stage {
     Sent,
     /// Its stream broke; the upstream may be working on it and cannot be reached.
     Broken,
-    /// Its answer took it out of the table.
-    Answered,
+    /// Its response took it out of the table.
+    Responded,
 }
 
 /// A request that runs.
@@ -44,7 +44,7 @@ pub(super) struct PendingRequest {
     pub(super) era: Era,
     /// `None` if the upstream can send messages about it only on its own stream.
     table: Option<Arc<RequestTable>>,
-    answer: Option<oneshot::Receiver<Outcome>>,
+    response: Option<oneshot::Receiver<Outcome>>,
     /// Permit of a request that is in no table.
     permit: Option<RequestPermit>,
     pub(super) stage: Stage,
@@ -52,7 +52,7 @@ pub(super) struct PendingRequest {
     pub(super) is_cancelled: bool,
     /// A message for it arrived.
     was_taken: bool,
-    /// Reason for which something on its own stream could not be used: it may have been the answer.
+    /// Reason for which something on its own stream could not be used: it may have been the response.
     skipped: Option<String>,
 }
 
@@ -74,7 +74,7 @@ impl McpClient {
             id: 0,
             era,
             table: None,
-            answer: None,
+            response: None,
             permit: None,
             stage: Stage::Absent,
             is_cancelled: false,
@@ -82,10 +82,10 @@ impl McpClient {
             skipped: None,
         };
         if self.is_spoken_of(era) {
-            let (waiter, answer) = oneshot::channel();
+            let (waiter, response) = oneshot::channel();
             let table = self.requests().clone();
             running.id = table.open(owner, waiter, inbox, permit).map_err(Failure::Closed)?;
-            (running.table, running.answer) = (Some(table), Some(answer));
+            (running.table, running.response) = (Some(table), Some(response));
         } else {
             running.id = self.last_id.fetch_add(1, Ordering::Relaxed) + 1;
             running.permit = permit;
@@ -108,16 +108,16 @@ impl McpClient {
         }
     }
 
-    /// A request that was given up counts as running for a while. Many servers never answer a cancelled
-    /// request, so it is forgotten once the answer to a later ping shows that the server knows of it.
+    /// A request that was given up counts as running for a while. Many servers never respond to a cancelled
+    /// request, so it is forgotten once the response to a later ping shows that the server knows of it.
     fn forget_later(self: &Arc<Self>, table: &Arc<RequestTable>, id: u64) {
-        let pause = Duration::from_millis(self.state.options.abandoned_permit_ms);
+        let delay = Duration::from_millis(self.state.options.abandoned_permit_ms);
         let (client, table) = (Arc::downgrade(self), Arc::downgrade(table));
         run_beside(async move {
-            for pauses in 1.. {
-                tokio::time::sleep(pause).await;
+            for delays in 1.. {
+                tokio::time::sleep(delay).await;
                 let Some(table) = table.upgrade().filter(|table| table.free(id)) else { return };
-                if pauses < PAUSES_KNOWN {
+                if delays < BACKOFFS_KNOWN {
                     continue;
                 }
                 let client = client.upgrade().filter(|client| !client.closed.is_cancelled());
@@ -134,18 +134,18 @@ impl McpClient {
 }
 
 impl PendingRequest {
-    /// The answer, if it does not arrive on the request's own stream.
-    pub(super) async fn answered(&mut self) -> Outcome {
-        let Some(answer) = &mut self.answer else { return std::future::pending().await };
-        let outcome = answer.await;
-        self.stage = Stage::Answered;
-        let lost = || self.client.close_reason().unwrap_or_else(|| "no answer".into());
+    /// The response, if it does not arrive on the request's own stream.
+    pub(super) async fn responded(&mut self) -> Outcome {
+        let Some(response) = &mut self.response else { return std::future::pending().await };
+        let outcome = response.await;
+        self.stage = Stage::Responded;
+        let lost = || self.client.close_reason().unwrap_or_else(|| "no response".into());
         outcome.unwrap_or_else(|_| Err(Failure::Closed(lost())))
     }
 
     /// Updates the progress from an item of the request's own stream.
     pub(super) fn take(&mut self, reply: Option<Result<Incoming, Failure>>) -> Result<Incoming, Failure> {
-        let other = || Failure::invalid("the upstream's response has no answer to this request");
+        let other = || Failure::invalid("the upstream's response has no response to this request");
         match reply.unwrap_or_else(|| Err(other())) {
             Ok(incoming) => {
                 match &incoming {
@@ -161,9 +161,9 @@ impl PendingRequest {
     }
 
     /// Counts something on its own stream that cannot be used.
-    pub(super) fn skip(&mut self, why: String) {
-        self.client.state.invalid(&why);
-        self.skipped = Some(why);
+    pub(super) fn skip(&mut self, reason: String) {
+        self.client.state.invalid(&reason);
+        self.skipped = Some(reason);
     }
 
     fn fail(&mut self, failure: Failure) -> Failure {
@@ -193,11 +193,11 @@ impl PendingRequest {
     }
 
     /// The request is done, but perhaps not a task that it created.
-    pub(super) fn answered_on_stream(&mut self, outcome: &Outcome, owner: &RequestOwner) {
+    pub(super) fn responded_on_stream(&mut self, outcome: &Outcome, owner: &RequestOwner) {
         self.stage = Stage::Absent;
         let Some(table) = &self.table else { return };
         match outcome {
-            Ok(result) => table.answered(self.id, result),
+            Ok(result) => table.responded(self.id, result),
             Err(Failure::Refused(error)) => table.elicitations.refused(error, owner),
             Err(_) => {}
         }
@@ -207,7 +207,7 @@ impl PendingRequest {
 impl Drop for PendingRequest {
     fn drop(&mut self) {
         match (self.stage, &self.table) {
-            (Stage::Answered, _) => {}
+            (Stage::Responded, _) => {}
             (Stage::Absent, Some(table)) => drop(table.take(self.id)),
             (Stage::Broken | Stage::Sent, Some(table)) => self.client.give_up(table, self.id),
             (Stage::Sent, None) => {

@@ -1,9 +1,10 @@
 //! Requests that are at one peer until it answers them, and their owners.
 //!
 //! An upstream that many clients share (a child process, or an HTTP server without session ids) sends
-//! questions and log lines without naming a request. Such a message belongs to a client only if every request
-//! at the upstream is that client's; otherwise it is dropped. A cancelled request stays for a while, because
-//! the upstream may still send messages about it. So does a task that a request created, until its end.
+//! server requests and log lines without naming a request. Such a message belongs to a client only if every
+//! request at the upstream is that client's; otherwise it is dropped. A cancelled request stays for a while,
+//! because the upstream may still send messages about it. So does a task that a request created, until its
+//! end.
 
 use std::collections::HashMap;
 use std::sync::Arc;
@@ -19,9 +20,9 @@ use super::elicitation_owners::ElicitationOwners;
 use super::inbox::InboxSender;
 use super::open_tasks::OpenTasks;
 
-/// Answer to a request: its result, or the reason why there is none.
+/// Response to a request: its result, or the reason why there is none.
 pub(in crate::upstream) type Outcome = Result<RawJson, Failure>;
-/// The caller that waits for an answer.
+/// The caller that waits for a response.
 type Waiter = oneshot::Sender<Outcome>;
 
 /// Owner of a request.
@@ -72,7 +73,7 @@ pub(super) enum Attribution {
 struct OpenRequest {
     owner: RequestOwner,
     /// `None`: it was given up.
-    answer: Option<Waiter>,
+    response: Option<Waiter>,
     /// `None` for requests of the node, and for those given up.
     inbox: Option<InboxSender>,
     permit: Option<RequestPermit>,
@@ -125,26 +126,26 @@ impl RequestTable {
     pub(super) fn open(
         &self,
         owner: RequestOwner,
-        answer: Waiter,
+        response: Waiter,
         inbox: Option<InboxSender>,
         permit: Option<RequestPermit>,
     ) -> Result<u64, Arc<str>> {
         let mut open = self.open.lock();
-        if let Some(why) = &open.over {
-            return Err(why.clone());
+        if let Some(reason) = &open.over {
+            return Err(reason.clone());
         }
         open.last_id += 1;
         let id = open.last_id;
-        open.calls.insert(id, OpenRequest { owner, answer: Some(answer), inbox, permit });
+        open.calls.insert(id, OpenRequest { owner, response: Some(response), inbox, permit });
         Ok(id)
     }
 
     /// The peer answers `id` with `result`, which may be a task: before [`RequestTable::take`], so that its
     /// owner is known throughout.
-    pub(super) fn answered(&self, id: u64, result: &RawJson) {
+    pub(super) fn responded(&self, id: u64, result: &RawJson) {
         let mut open = self.open.lock();
         let Some(owner) = open.calls.get(&id).map(|call| call.owner.clone()) else { return };
-        if let Some(owner) = open.at_work.answered(&owner, result) {
+        if let Some(owner) = open.at_work.responded(&owner, result) {
             open.lose(owner);
         }
     }
@@ -163,8 +164,8 @@ impl RequestTable {
     pub(super) fn take(&self, id: u64) -> Option<(Waiter, RequestOwner)> {
         let mut open = self.open.lock();
         let call = open.calls.remove(&id)?;
-        open.abandoned -= usize::from(call.answer.is_none());
-        Some((call.answer?, call.owner))
+        open.abandoned -= usize::from(call.response.is_none());
+        Some((call.response?, call.owner))
     }
 
     /// The caller of `id` has given up; the request stays at the upstream. True if the caller waited until
@@ -173,7 +174,7 @@ impl RequestTable {
         let mut open = self.open.lock();
         let Some(call) = open.calls.get_mut(&id) else { return false };
         call.inbox = None;
-        let was_waited_for = call.answer.take().is_some();
+        let was_waited_for = call.response.take().is_some();
         open.abandoned += usize::from(was_waited_for);
         was_waited_for
     }
@@ -181,7 +182,7 @@ impl RequestTable {
     /// Gives the permit of a request back that was given up; its owner stays. False if it was answered.
     pub(super) fn free(&self, id: u64) -> bool {
         let mut open = self.open.lock();
-        let Some(call) = open.calls.get_mut(&id).filter(|call| call.answer.is_none()) else { return false };
+        let Some(call) = open.calls.get_mut(&id).filter(|call| call.response.is_none()) else { return false };
         call.permit = None;
         true
     }
@@ -240,12 +241,12 @@ impl RequestTable {
     }
 
     /// Accepts no more requests, for the reason that was given first; returns all waiting callers.
-    pub(super) fn close(&self, why: &str) -> Vec<Waiter> {
+    pub(super) fn close(&self, reason: &str) -> Vec<Waiter> {
         let mut open = self.open.lock();
         if open.over.is_none() {
-            open.over = Some(why.into());
+            open.over = Some(reason.into());
         }
         open.abandoned = 0;
-        std::mem::take(&mut open.calls).into_values().filter_map(|call| call.answer).collect()
+        std::mem::take(&mut open.calls).into_values().filter_map(|call| call.response).collect()
     }
 }

@@ -1,4 +1,4 @@
-//! Messages of an upstream outside of a request's own stream: questions, log lines, progress, changes.
+//! Messages of an upstream outside of a request's own stream: server requests, log lines, progress, changes.
 //!
 //! A message that names a request goes to the client that waits for it. A message that names none goes to the
 //! only client to which it can belong, or is dropped: a client must never see messages of another one.
@@ -7,94 +7,96 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
 use crate::mcp::{
-    Id, Method, Notification, Question, RawObject, Request, RpcError, encode_error, encode_notification,
+    Id, Method, Notification, RawObject, Request, RpcError, ServerRequest, encode_error, encode_notification,
     encode_result, raw,
 };
 
 use super::McpClient;
-use super::forwarder::{Inbound, may_ask};
+use super::forwarder::{Inbound, check_server_request};
 use super::inbox::InboxSender;
 use super::numbers::number;
 use super::request_table::Attribution;
 
-/// Questions that may wait for the first call.
+/// Server requests that may wait for the first call.
 const EARLY_MAX: usize = 16;
 
 impl McpClient {
     pub(super) fn take_request(self: &Arc<Self>, request: Request) {
         let id = request.id.clone();
-        let answer = if request.method == Method::Ping {
+        let response = if request.method == Method::Ping {
             encode_result(&id, &raw(&serde_json::json!({})))
         } else {
-            let Some(why) = self.put_question(request) else { return };
-            encode_error(&id, &RpcError::internal(why))
+            let Some(reason) = self.send_server_request(request) else { return };
+            encode_error(&id, &RpcError::internal(reason))
         };
-        if !self.transport.try_send(answer) {
+        if !self.transport.try_send(response) {
             self.state.counts.dropped.add(1);
         }
     }
 
-    /// Sends a question to its client, or returns the reason why that is impossible.
-    fn put_question(self: &Arc<Self>, question: Request) -> Option<String> {
+    /// Sends a server request to its client, or returns the reason why that is impossible.
+    fn send_server_request(self: &Arc<Self>, server_request: Request) -> Option<String> {
         let is_of_session = self.sink.caller().is_some();
         match self.requests().attribution() {
             Attribution::Client(owner, inbox) => {
-                self.requests().elicitations.asked(&question, &owner);
-                match inbox.put(Inbound::Request(Box::new(question.clone()), self.questions.token())) {
+                self.requests().elicitations.asked(&server_request, &owner);
+                match inbox
+                    .put(Inbound::Request(Box::new(server_request.clone()), self.server_requests.token()))
+                {
                     true => None,
-                    false if is_of_session => self.ask_session(question),
+                    false if is_of_session => self.ask_session(server_request),
                     false => Some("the client does not read its messages".to_owned()),
                 }
             }
-            Attribution::Nobody | Attribution::Gone if is_of_session => self.ask_session(question),
+            Attribution::Nobody | Attribution::Gone if is_of_session => self.ask_session(server_request),
             attribution => {
-                self.state.unowned(&question.method);
-                Some(self.refusal_of_question(&attribution))
+                self.state.unowned(&server_request.method);
+                Some(self.refusal_of_request(&attribution))
             }
         }
     }
 
-    /// Sends a question on the session's own stream. Returns the reason if its client cannot be asked.
+    /// Sends a server request on the session's own stream. Returns the reason if its client cannot be asked.
     fn ask_session(self: &Arc<Self>, request: Request) -> Option<String> {
         let caller = self.sink.caller()?;
         let session = caller.session.as_ref()?;
-        let asks = session.asks();
-        if asks.is_none() && !self.introduced.initialized() {
+        let server_requests = session.server_requests();
+        if server_requests.is_none() && !self.introduced.initialized() {
             let mut early = self.early.lock();
             if early.len() < EARLY_MAX {
                 early.push(request);
                 return None;
             }
         }
-        if let Err(fault) = may_ask(caller, asks.is_some(), &request) {
-            return Some(fault.message);
+        if let Err(failure) = check_server_request(caller, server_requests.is_some(), &request) {
+            return Some(failure.message);
         }
         let id = request.id.clone();
-        match Question::new(asks?) {
-            Ok(question) => {
-                let (method, params) = self.question(caller, request);
-                session.push(question.encoded(&method, params.as_ref()));
-                self.await_answer(id, question, session.ended());
+        match ServerRequest::new(server_requests?) {
+            Ok(server_request) => {
+                let (method, params) = self.server_request(caller, request);
+                session.push(server_request.encoded(&method, params.as_ref()));
+                self.await_response(id, server_request, session.ended());
                 None
             }
             Err(error) => Some(error.to_string()),
         }
     }
 
-    fn refusal_of_question(&self, attribution: &Attribution) -> String {
+    fn refusal_of_request(&self, attribution: &Attribution) -> String {
         let remedy = if self.transport.has_own_streams() {
-            "answer initialize with an Mcp-Session-Id"
+            "respond to initialize with an Mcp-Session-Id"
         } else {
-            "give each session its own child (instances = \"session\")"
+            "give each session its own process (instances = \"session\")"
         };
         match attribution {
             Attribution::Several { calls, abandoned } => {
                 let given_up = match abandoned {
                     0 => String::new(),
-                    _ => format!(", {abandoned} of them cancelled and never answered,"),
+                    _ => format!(", {abandoned} of them cancelled without a response,"),
                 };
                 format!(
-                    "{calls} requests or tasks are running{given_up} and the question names no \
+                    "{calls} requests or tasks are running{given_up} and the server request names no \
                      client; {remedy}"
                 )
             }
@@ -111,7 +113,8 @@ impl McpClient {
         match &notification.method {
             Method::Progress => self.take_progress(notification),
             Method::Cancelled => {
-                // The client with this open question; the upstream chooses unique ids for its questions.
+                // The client with this open server request; the upstream chooses unique ids for its server
+                // requests.
                 if let Some(id) = notification.params.get("requestId").and_then(Id::from_raw) {
                     for inbox in self.requests().inboxes() {
                         inbox.put(Inbound::RequestCancelled(id.clone()));

@@ -50,9 +50,9 @@ impl<T: Clone> EraAvailability<T> {
     }
 
     /// Makes both eras unavailable, for the same reason.
-    pub(crate) fn set_unavailable(&self, why: &str) {
+    pub(crate) fn set_unavailable(&self, reason: &str) {
         for era in [Era::Modern, Era::Legacy] {
-            self.set(era, Availability::Unavailable(why.into()));
+            self.set(era, Availability::Unavailable(reason.into()));
         }
     }
 
@@ -102,11 +102,11 @@ impl<T: Clone> EraAvailability<T> {
             }),
         )
         .await;
-        let why = match known.as_ref().map(|known| known.as_deref()) {
+        let reason = match known.as_ref().map(|known| known.as_deref()) {
             Ok(Ok(Availability::Ready(open))) => return Ok(open.clone()),
-            Ok(Ok(Availability::Unavailable(why))) => why.to_string(),
+            Ok(Ok(Availability::Unavailable(reason))) => reason.to_string(),
             _ => format!("still starting after {} s; try again later", within.as_secs()),
         };
-        Err(state.down(method, &why))
+        Err(state.down(method, &reason))
     }
 }

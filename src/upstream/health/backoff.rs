@@ -1,5 +1,5 @@
-//! Pauses between starts of an upstream that fails: doubling, bounded, with jitter so that nodes do not start
-//! in step.
+//! Backoffs between starts of an upstream that fails: doubling, bounded, with jitter so that nodes do not
+//! start in step.
 //!
 //! Pure: chance is an argument. The owner decides when to call [`Backoff::reset`].
 
@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use erlmcp_peer::random;
 
-/// The pauses of one upstream.
+/// The backoff of one upstream.
 #[derive(Debug)]
 pub(crate) struct Backoff {
     min_ms: u64,
@@ -21,8 +21,8 @@ impl Backoff {
         Backoff { min_ms, max_ms, next_ms: min_ms }
     }
 
-    /// The next pause: between half of the current value and all of it. `chance` is any number.
-    pub(crate) fn pause(&mut self, jitter: u64) -> Duration {
+    /// The next backoff: between half of the current value and all of it. `chance` is any number.
+    pub(crate) fn delay(&mut self, jitter: u64) -> Duration {
         let whole = self.next_ms;
         self.next_ms = whole.saturating_mul(2).min(self.max_ms);
         let half = whole / 2;
@@ -45,13 +45,13 @@ mod tests {
     use super::*;
 
     #[test]
-    fn pauses_double_up_to_the_longest_and_start_again_after_a_reset() {
+    fn backoff_doubles_up_to_the_longest_and_starts_again_after_a_reset() {
         let mut backoff = Backoff::new((100, 350));
-        let pauses: Vec<u128> = (0..4).map(|_| backoff.pause(u64::MAX - 15).as_millis()).collect();
-        for (pause, whole) in pauses.iter().zip([100_u128, 200, 350, 350]) {
-            assert!((whole / 2..=whole).contains(pause), "{pause} of {whole}");
+        let delays: Vec<u128> = (0..4).map(|_| backoff.delay(u64::MAX - 15).as_millis()).collect();
+        for (delay, whole) in delays.iter().zip([100_u128, 200, 350, 350]) {
+            assert!((whole / 2..=whole).contains(delay), "{delay} of {whole}");
         }
         backoff.reset();
-        assert!(backoff.pause(7).as_millis() <= 100);
+        assert!(backoff.delay(7).as_millis() <= 100);
     }
 }

@@ -8,47 +8,47 @@ use std::sync::Arc;
 use parking_lot::Mutex;
 
 use crate::api::{HealthState, UpstreamCounts};
-use crate::telemetry::metrics::{Figure, Histogram, Register, Series};
+use crate::telemetry::metrics::{Histogram, Metric, Registry, Series};
 use crate::util::clock;
 
 /// Longest error text kept, in bytes.
 const ERROR_BYTES_MAX: usize = 500;
 
-/// Counters of one upstream, in the register of the node.
+/// Counters of one upstream, in the registry of the node.
 #[derive(Debug)]
 pub(super) struct UpstreamCounters {
-    /// Requests passed on.
+    /// Requests forwarded.
     pub calls: Arc<Series>,
     /// Times until they were answered.
     pub durations: Arc<Histogram>,
-    /// Requests that ended in an error of the node (down, timeout, ...), not those that the upstream answered
-    /// with one.
+    /// Requests that ended in an error of the node (down, timeout, ...), not those that the upstream
+    /// returned.
     pub failures: Arc<Series>,
     /// Lines or events that were no JSON-RPC message, or longer than the limit.
     pub invalid: Arc<Series>,
-    /// Answers without a caller: unknown ids, repeated answers, answers after a timeout.
-    pub unasked: Arc<Series>,
+    /// Responses without a caller: unknown ids, repeated responses, responses after a timeout.
+    pub unexpected: Arc<Series>,
     /// Dropped notifications: no client for them, or a client that reads too slowly.
     pub dropped: Arc<Series>,
-    /// Dropped messages (questions, log lines) that could not be assigned to one client.
+    /// Dropped messages (server requests, log lines) that could not be assigned to one client.
     pub unowned: Arc<Series>,
-    /// Sessions or children of clients that were ended to make room for others.
-    pub displaced: Arc<Series>,
+    /// Sessions or processes of clients that were evicted.
+    pub evicted: Arc<Series>,
 }
 
 impl UpstreamCounters {
     /// Those of `upstream`.
-    pub(super) fn of(figures: &Register, upstream: &str) -> UpstreamCounters {
-        let series = |figure| figures.series(figure, upstream);
+    pub(super) fn of(metrics: &Registry, upstream: &str) -> UpstreamCounters {
+        let series = |metric| metrics.series(metric, upstream);
         UpstreamCounters {
-            calls: series(Figure::UpstreamCalls),
-            durations: figures.histogram(Figure::UpstreamDuration, upstream),
-            failures: series(Figure::UpstreamCallsFailed),
-            invalid: series(Figure::UpstreamInvalid),
-            unasked: series(Figure::UpstreamUnasked),
-            dropped: series(Figure::UpstreamDropped),
-            unowned: series(Figure::UpstreamUnowned),
-            displaced: series(Figure::UpstreamDisplaced),
+            calls: series(Metric::UpstreamCalls),
+            durations: metrics.histogram(Metric::UpstreamDuration, upstream),
+            failures: series(Metric::UpstreamCallsFailed),
+            invalid: series(Metric::UpstreamInvalid),
+            unexpected: series(Metric::UpstreamUnexpected),
+            dropped: series(Metric::UpstreamDropped),
+            unowned: series(Metric::UpstreamUnowned),
+            evicted: series(Metric::UpstreamEvicted),
         }
     }
 
@@ -58,10 +58,10 @@ impl UpstreamCounters {
             calls: self.calls.value(),
             failures: self.failures.value(),
             invalid: self.invalid.value(),
-            unasked: self.unasked.value(),
+            unexpected: self.unexpected.value(),
             dropped: self.dropped.value(),
             unowned: self.unowned.value(),
-            displaced: self.displaced.value(),
+            evicted: self.evicted.value(),
         }
     }
 }
@@ -121,7 +121,7 @@ impl HealthCell {
         self.set(HealthState::Starting);
     }
 
-    /// Notes that it answers. True if that is the end of an outage that was logged.
+    /// Notes that it responds. True if that is the end of an outage that was logged.
     pub(super) fn ready(&self) -> bool {
         self.set(HealthState::Ready);
         std::mem::take(&mut self.inner.lock().is_told)
@@ -134,14 +134,14 @@ impl HealthCell {
 
     /// Records a failure. Returns their number in a row if it should be logged: the first time, then at
     /// growing intervals.
-    /// `cause` is `why` with what only operators may read.
-    pub(super) fn failed(&self, why: &str, cause: &str) -> Option<u64> {
+    /// `cause` is `reason` with what only operators may read.
+    pub(super) fn failed(&self, reason: &str, cause: &str) -> Option<u64> {
         self.set(HealthState::Down);
-        let end = why.floor_char_boundary(ERROR_BYTES_MAX);
+        let end = reason.floor_char_boundary(ERROR_BYTES_MAX);
         let mut snapshot = self.inner.lock();
-        let is_alike = snapshot.last_error.as_deref() == Some(&why[..end]);
+        let is_alike = snapshot.last_error.as_deref() == Some(&reason[..end]);
         snapshot.alike = if is_alike { snapshot.alike + 1 } else { 1 };
-        snapshot.last_error = Some(why[..end].to_owned());
+        snapshot.last_error = Some(reason[..end].to_owned());
         snapshot.cause = Some(cause.to_owned());
         let is_worth = snapshot.alike.is_power_of_two();
         snapshot.is_told |= is_worth;

@@ -11,7 +11,7 @@ use tokio_util::task::TaskTracker;
 use super::subscriptions::Subscriptions;
 use crate::api::HealthState;
 use crate::mcp::{Caller, Era, LogLevel, Method, Notification, RequestStates, RpcError};
-use crate::upstream::bridge::ParkedCalls;
+use crate::upstream::bridge::SuspendedCalls;
 use crate::upstream::catalog::{ListChanges, ServerDescription};
 use crate::upstream::client::{McpClient, NotificationSink, RequestTable, handshake, wants};
 use crate::upstream::failure::Failure;
@@ -44,8 +44,8 @@ pub(crate) struct Connections {
     /// Least severe log message that any of these clients wants.
     pub(crate) log_level: Mutex<Option<LogLevel>>,
     pub(crate) changes: Arc<ListChanges>,
-    /// Calls that wait for answers of their clients.
-    pub(crate) parked: Arc<ParkedCalls>,
+    /// Calls that wait for responses of their clients.
+    pub(crate) suspended: Arc<SuspendedCalls>,
     /// A call arrived while it was not available: try again.
     wake: Notify,
     all_requests: Arc<RequestTable>,
@@ -71,11 +71,11 @@ impl Connections {
         stop: CancellationToken,
         tasks: TaskTracker,
     ) -> Arc<Connections> {
-        let kept = Duration::from_millis(state.options.gateway.parked_ms);
-        let parked = ParkedCalls::new(states, kept, tasks.clone(), stop.clone());
+        let kept = Duration::from_millis(state.options.gateway.input_timeout_ms);
+        let suspended = SuspendedCalls::new(states, kept, tasks.clone(), stop.clone());
         Arc::new(Connections {
             state,
-            parked,
+            suspended,
             connector,
             are_apart,
             availability: EraAvailability::new(),
@@ -151,7 +151,7 @@ impl Connections {
         self.availability.ready(&self.state, era, method).await
     }
 
-    /// Ends the pause before the next attempt to open a connection, if there is one.
+    /// Ends the backoff before the next attempt to open a connection, if there is one.
     pub(crate) fn try_again(&self) {
         self.wake.notify_one();
     }
@@ -166,22 +166,22 @@ impl Connections {
 
     /// Waits after a failure until the next start is due. False if the node stops.
     pub(crate) async fn rest(&self, failure: &Failure, health: &HealthCell, backoff: &mut Backoff) -> bool {
-        let pause = backoff.pause(jitter());
-        let (upstream, why) = (self.state.name(), failure.for_log());
-        if let Some(failures) = health.failed(&failure.to_string(), &why) {
-            let retry_in_ms = pause.as_millis();
-            tracing::warn!(upstream, why, failures, retry_in_ms, "upstream is not available");
+        let delay = backoff.delay(jitter());
+        let (upstream, reason) = (self.state.name(), failure.for_log());
+        if let Some(failures) = health.failed(&failure.to_string(), &reason) {
+            let retry_in_ms = delay.as_millis();
+            tracing::warn!(upstream, reason, failures, retry_in_ms, "upstream is not available");
         }
         self.state.tried.cancel();
         let woken = async {
             // A start costs CPU time, so calls must not cause more starts than this.
             let process = if self.connector.starts_process() { CHILD_STARTS_APART } else { Duration::ZERO };
             let least = Duration::from_millis(self.state.options.restart_ms.0).max(process);
-            tokio::time::sleep(pause.min(least)).await;
+            tokio::time::sleep(delay.min(least)).await;
             self.wake.notified().await;
         };
         tokio::select! {
-            () = tokio::time::sleep(pause) => {}
+            () = tokio::time::sleep(delay) => {}
             () = woken => {}
             () = self.stop.cancelled() => {
                 health.set(HealthState::Stopped);
@@ -209,8 +209,9 @@ impl SharedConnection {
     /// Opens the session that all legacy clients share.
     pub(crate) async fn initialize(&mut self, connections: &Connections) -> Result<(), Failure> {
         // Modern clients use it too if the upstream does not speak their era.
-        let asks = !connections.are_apart || self.modern.is_none();
-        let params = handshake::initialize_for_node(asks, asks && connections.are_apart);
+        let server_requests = !connections.are_apart || self.modern.is_none();
+        let params =
+            handshake::initialize_for_node(server_requests, server_requests && connections.are_apart);
         let within = connections.state.options.start_timeout();
         self.legacy = Some(self.client.initialize(params, &connections.all_requests, within).await?);
         Ok(())

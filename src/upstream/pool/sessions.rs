@@ -1,4 +1,4 @@
-//! Connections that belong to one legacy session of a client each: sessions at a URL, and children where
+//! Connections that belong to one legacy session of a client each: sessions at a URL, and processes where
 //! `instances = "session"`.
 //!
 //! It is opened with the first request of the session, with the parameters of the client's own session, and
@@ -51,9 +51,9 @@ impl SessionConnection {
 
 struct StartAttempts {
     backoff: Backoff,
-    /// Pause after a failed start.
+    /// Backoff after a failed start.
     resting: Arc<AtomicBool>,
-    why: String,
+    reason: String,
 }
 
 /// Connections of all sessions at one upstream.
@@ -69,7 +69,7 @@ impl SessionConnections {
     pub(crate) fn new(connections: Arc<Connections>) -> SessionConnections {
         let gateway = &connections.state.options.gateway;
         let (max, key, ends) = if connections.connector.starts_process() {
-            (gateway.children_max, "gateway.children_max", CHILD_ENDS_AT_ONCE)
+            (gateway.processes_max, "gateway.processes_max", CHILD_ENDS_AT_ONCE)
         } else {
             (gateway.sessions_max, "gateway.sessions_max", SESSION_ENDS_AT_ONCE)
         };
@@ -114,22 +114,22 @@ impl SessionConnections {
         let slot = Arc::new(self.slot(caller, session, method)?);
         let uri = request.params.text("uri").filter(|_| *method == Method::ResourcesSubscribe);
         let subscription = uri.and_then(|uri| slot.subscriptions.hold(&uri));
-        let mut answer = Err(Failure::SessionForgotten);
+        let mut response = Err(Failure::SessionForgotten);
         // An upstream that has forgotten the session has not looked at the request: once more, in a new one.
         for _ in 0..2 {
             let client = match slot.now() {
                 Some(client) => client,
                 None => self.opened(&slot, caller, session, method).await?,
             };
-            answer = match &subscription {
+            response = match &subscription {
                 Some(subscription) => subscription.taken(&client).await.map(|()| RawObject::new().to_raw()),
                 None => client.call(request, caller, responder, permit.clone()).await,
             };
-            if !matches!(answer, Err(Failure::SessionForgotten)) {
+            if !matches!(response, Err(Failure::SessionForgotten)) {
                 break;
             }
         }
-        let result = answer.map_err(|failure| state.error_of(method, failure))?;
+        let result = response.map_err(|failure| state.error_of(method, failure))?;
         subscription.into_iter().for_each(|held| responder.hold(Box::new(held)));
         Ok(result)
     }
@@ -146,7 +146,7 @@ impl SessionConnections {
         let (all, slot, caller) = (self.clone(), slot.clone(), caller.clone());
         let (session, asked) = (session.clone(), method.clone());
         let opening = async move {
-            let over = |why| Err(all.connections.state.fault(&asked, why));
+            let over = |reason| Err(all.connections.state.error(&asked, reason));
             tokio::select! {
                 opened = all.open(&slot, &caller, &session, &asked) => opened,
                 () = slot.ended.cancelled() => over("the session ended"),
@@ -154,7 +154,7 @@ impl SessionConnections {
             }
         };
         let opened = self.connections.tasks.spawn(opening).await;
-        opened.unwrap_or_else(|_| Err(self.connections.state.fault(method, "its start was cancelled")))
+        opened.unwrap_or_else(|_| Err(self.connections.state.error(method, "its start was cancelled")))
     }
 
     /// The session's connection, opened in bounded time if necessary.
@@ -172,7 +172,7 @@ impl SessionConnections {
         }
         let state = &self.connections.state;
         if attempts.resting.load(Ordering::Relaxed) {
-            return Err(state.down(method, &format!("not available: {}", attempts.why)));
+            return Err(state.down(method, &format!("not available: {}", attempts.reason)));
         }
         let start = self.start(caller, session, slot);
         let is_process = self.connections.connector.starts_process();
@@ -199,7 +199,7 @@ impl SessionConnections {
         let state = &self.connections.state;
         let new = || {
             let backoff = Backoff::new(state.options.restart_ms);
-            let attempts = StartAttempts { backoff, resting: Arc::default(), why: String::new() };
+            let attempts = StartAttempts { backoff, resting: Arc::default(), reason: String::new() };
             SessionConnection {
                 attempts: tokio::sync::Mutex::new(attempts),
                 newest: Mutex::default(),
@@ -208,16 +208,16 @@ impl SessionConnections {
             }
         };
         let taken = self.slots.take(session.key(), caller.address, new);
-        let TakenSlot { slot, displaced } =
+        let TakenSlot { slot, evicted } =
             taken.map_err(|none| state.no_session(method, none, &self.slots, self.key))?;
-        if let Some(displaced) = displaced {
-            state.counts.displaced.add(1);
-            displaced.ended.cancel();
+        if let Some(evicted) = evicted {
+            state.counts.evicted.add(1);
+            evicted.ended.cancel();
         }
         // The session may have ended before it had a slot, and it ends only once.
         if session.ended().is_cancelled() {
             self.session_ended(session.key());
-            return Err(state.fault(method, "the session ended"));
+            return Err(state.error(method, "the session ended"));
         }
         Ok(slot)
     }
@@ -232,7 +232,7 @@ impl SessionConnections {
             return Err(Failure::Closed("the session ended".into()));
         }
         let (client, description) = self.connections.open_for(caller).await?;
-        let level = session.log_level().filter(|_| description.offers("logging"));
+        let level = session.log_level().filter(|_| description.has_capability("logging"));
         *slot.newest.lock() = Some(client.clone());
         let end =
             end_in_time(client.clone(), self.connections.clone(), slot.ended.clone(), self.ends.clone());
@@ -271,7 +271,7 @@ impl SessionConnections {
                 {
                     return;
                 }
-                tokio::time::sleep(backoff.pause(jitter())).await;
+                tokio::time::sleep(backoff.delay(jitter())).await;
             }
         })
     }
@@ -280,13 +280,13 @@ impl SessionConnections {
 impl StartAttempts {
     /// Makes no new attempt for a while.
     fn rest(&mut self, failure: &Failure) {
-        let (resting, pause) = (self.resting.clone(), self.backoff.pause(jitter()));
+        let (resting, delay) = (self.resting.clone(), self.backoff.delay(jitter()));
         resting.store(true, Ordering::Relaxed);
         tokio::spawn(async move {
-            tokio::time::sleep(pause).await;
+            tokio::time::sleep(delay).await;
             resting.store(false, Ordering::Relaxed);
         });
-        self.why = failure.to_string();
+        self.reason = failure.to_string();
     }
 }
 
@@ -306,13 +306,13 @@ async fn end_in_time(
             }
         }
     };
-    let why = tokio::select! {
-        () = hung, if client.has_one_stream() => "it does not answer",
+    let reason = tokio::select! {
+        () = hung, if client.has_one_stream() => "it does not respond",
         () = client.closed().cancelled() => "the connection ended",
         () = ended.cancelled() => "the session ended",
         () = stop.cancelled() => "the node is stopping",
     };
-    let mut end = std::pin::pin!(in_turn(&ends, client.end(why)));
+    let mut end = std::pin::pin!(in_turn(&ends, client.end(reason)));
     if stop.run_until_cancelled(end.as_mut()).await.is_none() {
         if connections.connector.starts_process() {
             // All clients have disconnected: end their processes at the same time.

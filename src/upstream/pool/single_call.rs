@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use super::sessions::SessionConnections;
 use crate::mcp::{Caller, RawJson, Request, Responder, SessionPort};
-use crate::upstream::bridge::{ParkedCalls, to_legacy};
+use crate::upstream::bridge::{SuspendedCalls, to_legacy};
 use crate::upstream::failure::Failure;
 use crate::upstream::permits::RequestPermit;
 
@@ -14,7 +14,7 @@ use crate::upstream::permits::RequestPermit;
 /// The errors of `bridge::call`, and a refusal if the upstream has too many sessions already.
 pub(crate) async fn call_in_own_session(
     sessions: &Arc<SessionConnections>,
-    parked: &Arc<ParkedCalls>,
+    suspended: &Arc<SuspendedCalls>,
     request: &Request,
     caller: &Caller,
     responder: &Responder,
@@ -24,10 +24,10 @@ pub(crate) async fn call_in_own_session(
     let end = SessionEnd { sessions: sessions.clone(), session };
     let (translated, as_legacy) = (to_legacy::request(request), to_legacy::caller(caller));
     let work = async move |responder: Responder| {
-        let answer = end.sessions.call(&end.session, &translated, &as_legacy, &responder, permit).await;
-        answer.map_err(Failure::Refused)
+        let response = end.sessions.call(&end.session, &translated, &as_legacy, &responder, permit).await;
+        response.map_err(Failure::Refused)
     };
-    parked.serve(request, caller, responder, work).await
+    suspended.serve(request, caller, responder, work).await
 }
 
 /// Ends a session, also if its client gives the call up.

@@ -20,8 +20,8 @@ use crate::upstream::failure::Failure;
 use crate::upstream::health::backoff::{Backoff, jitter};
 use crate::upstream::options::START_TIMEOUT;
 
-/// Shortest and longest pause before a listen stream is opened again, in milliseconds.
-const LISTEN_PAUSE_MS: (u64, u64) = (500, 60_000);
+/// Shortest and longest backoff before a listen stream is opened again, in milliseconds.
+const LISTEN_BACKOFF_MS: (u64, u64) = (500, 60_000);
 /// Longest wait for the acknowledgement of such a stream.
 const ACKNOWLEDGE_MAX: Duration = Duration::from_secs(5);
 /// Time in which changes of the resources are taken together.
@@ -113,13 +113,13 @@ impl Subscriptions {
         Some((uri, is_wanted))
     }
 
-    /// Notes the upstream's answer for `uri`. Returns whether its clients may have missed changes.
-    fn answered(&self, uri: &str, answer: &Result<(), Failure>) -> bool {
+    /// Notes the upstream's response for `uri`. Returns whether its clients may have missed changes.
+    fn responded(&self, uri: &str, response: &Result<(), Failure>) -> bool {
         let mut state = self.state.lock();
         let Some(interest) = state.uris.get_mut(uri) else { return false };
-        interest.is_taken = answer.is_ok();
+        interest.is_taken = response.is_ok();
         for waiting in interest.waiting.drain(..) {
-            let _ = waiting.send(answer.clone());
+            let _ = waiting.send(response.clone());
         }
         interest.is_taken && std::mem::take(&mut interest.has_missed)
     }
@@ -139,8 +139,8 @@ impl Subscriptions {
         self.start_over();
         let (mut subscribed, mut busy) = (BTreeSet::new(), BTreeSet::new());
         let mut asked = FuturesUnordered::new();
-        let note = |uri: &str, answer: &_| {
-            if self.answered(uri, answer) {
+        let note = |uri: &str, response: &_| {
+            if self.responded(uri, response) {
                 missed(uri);
             }
         };
@@ -157,19 +157,19 @@ impl Subscriptions {
                     if is_wanted { Method::ResourcesSubscribe } else { Method::ResourcesUnsubscribe };
                 asked.push(async move {
                     let params = RawObject::one("uri", &*uri);
-                    let answer = client.ask(Era::Legacy, method, params, START_TIMEOUT).await;
-                    (uri, is_wanted, answer.map(drop))
+                    let response = client.ask(Era::Legacy, method, params, START_TIMEOUT).await;
+                    (uri, is_wanted, response.map(drop))
                 });
             }
             tokio::select! {
-                Some((uri, was_wanted, answer)) = asked.next() => {
+                Some((uri, was_wanted, response)) = asked.next() => {
                     busy.remove(&uri);
                     if !was_wanted {
                         subscribed.remove(&uri);
                         continue;
                     }
-                    note(&uri, &answer);
-                    if answer.is_ok() {
+                    note(&uri, &response);
+                    if response.is_ok() {
                         subscribed.insert(uri);
                     }
                 }
@@ -191,18 +191,18 @@ impl Subscription {
     /// # Errors
     /// The upstream refuses it, or the connection ends.
     pub(crate) async fn taken(&self, client: &McpClient) -> Result<(), Failure> {
-        let answered = {
+        let responded = {
             let state = &mut *self.all.state.lock();
             let Some(interest) = state.uris.get_mut(&self.uri).filter(|interest| !interest.is_taken) else {
                 return Ok(());
             };
-            let (answer, answered) = oneshot::channel();
-            interest.waiting.push(answer);
+            let (response, responded) = oneshot::channel();
+            interest.waiting.push(response);
             self.all.ask_for(&mut state.changed, &self.uri);
-            answered
+            responded
         };
         tokio::select! {
-            answer = answered => answer.unwrap_or(Ok(())),
+            response = responded => response.unwrap_or(Ok(())),
             () = client.closed().cancelled() => {
                 Err(Failure::Closed(client.close_reason().unwrap_or_else(|| "the connection ended".into())))
             }
@@ -264,12 +264,12 @@ async fn listen(
     missed: impl Fn(&str),
 ) {
     let subscriptions = connections.subscriptions(Era::Modern);
-    let mut backoff = Backoff::new(LISTEN_PAUSE_MS);
+    let mut backoff = Backoff::new(LISTEN_BACKOFF_MS);
     let (mut old, mut has_missed) = (None, false);
     subscriptions.start_over();
     loop {
         let uris = subscriptions.all();
-        let taken = || uris.iter().filter(|uri| subscriptions.answered(uri, &Ok(())));
+        let taken = || uris.iter().filter(|uri| subscriptions.responded(uri, &Ok(())));
         let Some(params) = handshake::listen_params(description, &uris) else {
             old = None;
             subscriptions.changed().await;
@@ -315,7 +315,7 @@ async fn listen(
         if is_open {
             backoff.reset();
         }
-        tokio::time::sleep(backoff.pause(jitter())).await;
+        tokio::time::sleep(backoff.delay(jitter())).await;
     }
 }
 
@@ -337,9 +337,9 @@ mod tests {
         let (first, second) = (all.hold("a").unwrap(), all.hold("a").unwrap());
         first.rely();
         assert_eq!(all.next(&none), Some(("a".into(), true)));
-        assert!(all.answered("a", &Ok(())), "its client did not wait");
+        assert!(all.responded("a", &Ok(())), "its client did not wait");
         second.rely();
-        assert!(!all.answered("a", &Ok(())));
+        assert!(!all.responded("a", &Ok(())));
         drop(first);
         assert_eq!(all.next(&none), None);
         drop(second);
@@ -351,10 +351,10 @@ mod tests {
     async fn on_a_new_connection_all_are_asked_for_again_and_have_missed_changes() {
         let all = Arc::new(Subscriptions::default());
         let _held = ["a", "b"].map(|uri| all.hold(uri).unwrap());
-        assert!(!all.answered("a", &Ok(())));
+        assert!(!all.responded("a", &Ok(())));
         all.start_over();
         assert_eq!(all.all(), ["a".into(), "b".into()]);
-        assert!(all.answered("a", &Ok(())));
-        assert!(!all.answered("b", &Ok(())), "it was never there");
+        assert!(all.responded("a", &Ok(())));
+        assert!(!all.responded("b", &Ok(())), "it was never there");
     }
 }

@@ -40,7 +40,7 @@ pub async fn check_upstream(options: UpstreamOptions, report: &mut (dyn FnMut(Ch
         let now_ms = clock::monotonic_ms();
         let took_ms = now_ms - std::mem::replace(&mut since_ms, now_ms);
         let is_ok = done.is_ok();
-        report(CheckStep { name, took_ms, text: done.unwrap_or_else(|why| why), is_ok });
+        report(CheckStep { name, took_ms, text: done.unwrap_or_else(|reason| reason), is_ok });
         is_ok
     };
     let connections = match open(options) {
@@ -60,11 +60,11 @@ pub async fn check_upstream(options: UpstreamOptions, report: &mut (dyn FnMut(Ch
     let is_ok = match tokio::time::timeout(CHECK_MAX, steps).await {
         Ok(is_ok) => is_ok,
         Err(_) => {
-            let why = format!(
-                "no answer within {} s; a first start may take longer if it downloads a package",
+            let reason = format!(
+                "no response within {} s; a first start may take longer if it downloads a package",
                 CHECK_MAX.as_secs()
             );
-            say("handshake", Err(why))
+            say("handshake", Err(reason))
         }
     };
     for shared in found {

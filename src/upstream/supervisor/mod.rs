@@ -32,7 +32,7 @@ const ERAS: [Era; 2] = [Era::Modern, Era::Legacy];
 enum WatchEnd {
     /// It is over, or must be.
     Over(Arc<str>),
-    /// The upstream does not answer: no call should wait for it.
+    /// The upstream does not respond: no call should wait for it.
     Hung(Failure),
     /// It is unused.
     Idle,
@@ -110,13 +110,13 @@ impl Supervisor {
                         self.backoff.reset();
                     }
                     match end {
-                        WatchEnd::Over(why) => {
+                        WatchEnd::Over(reason) => {
                             self.set(&match has_served {
                                 true => Availability::Starting,
-                                false => Availability::Unavailable(format!("not available: {why}").into()),
+                                false => Availability::Unavailable(format!("not available: {reason}").into()),
                             });
                             is_awaited = has_served;
-                            shared.client.end(&why).await
+                            shared.client.end(&reason).await
                         }
                         WatchEnd::Hung(failure) => {
                             self.set(&Availability::Unavailable(format!("not available: {failure}").into()));
@@ -184,8 +184,9 @@ impl Supervisor {
             if *kind == ListKind::Tools && failure.meaning().is_outage {
                 return Err(given_up(&shared.client, failure.clone()).await);
             }
-            let (upstream, list, why) = (self.connections.state.name(), kind.method(), failure.to_string());
-            tracing::warn!(upstream, list = &*list, why, "cannot read a list of an upstream, retrying");
+            let (upstream, list, reason) =
+                (self.connections.state.name(), kind.method(), failure.to_string());
+            tracing::warn!(upstream, list = &*list, reason, "cannot read a list of an upstream, retrying");
         }
         self.set(&Availability::Ready(shared.client.clone()));
         let state = &self.connections.state;
@@ -266,8 +267,8 @@ impl Supervisor {
             self.tell_ready(&unread);
             let read = tokio::select! {
                 () = shared.client.closed().cancelled() => {
-                    let why = shared.client.close_reason();
-                    break WatchEnd::Over(why.unwrap_or_else(|| "the connection ended".into()));
+                    let reason = shared.client.close_reason();
+                    break WatchEnd::Over(reason.unwrap_or_else(|| "the connection ended".into()));
                 }
                 () = connections.stop.cancelled() => break WatchEnd::Over("the node is stopping".into()),
                 () = &mut idle, if is_process => break WatchEnd::Idle,
@@ -301,8 +302,8 @@ impl Supervisor {
             match read {
                 Err(failure) if !is_process => break WatchEnd::Over(failure.to_string().into()),
                 Err(failure) => {
-                    let (upstream, why) = (connections.state.name(), failure.to_string());
-                    tracing::warn!(upstream, why, "cannot read the lists of an upstream");
+                    let (upstream, reason) = (connections.state.name(), failure.to_string());
+                    tracing::warn!(upstream, reason, "cannot read the lists of an upstream");
                 }
                 Ok(()) => {}
             }
@@ -329,15 +330,15 @@ impl Supervisor {
         Ok(())
     }
 
-    /// Requests the lists in `unread` again after growing pauses, apart from all others: one that is never
-    /// answered delays none.
+    /// Requests the lists in `unread` again with exponential backoff, apart from all others: one that is
+    /// never answered delays none.
     async fn reread(&self, shared: &SharedConnection, unread: &watch::Sender<Vec<ListKind>>) {
         let mut watch = unread.subscribe();
         loop {
-            let mut pauses = Backoff::new(self.connections.state.options.restart_ms);
+            let mut delays = Backoff::new(self.connections.state.options.restart_ms);
             let Ok(_) = watch.wait_for(|unread| !unread.is_empty()).await else { return };
             while !unread.borrow().is_empty() {
-                tokio::time::sleep(pauses.pause(jitter())).await;
+                tokio::time::sleep(delays.delay(jitter())).await;
                 let kinds = unread.borrow().clone();
                 // If the connection is over, others notice.
                 let _ = self.refresh(shared, &kinds, unread).await;
@@ -352,7 +353,7 @@ impl Supervisor {
         }
     }
 
-    /// Resolves when calls make it doubtful that the upstream still answers.
+    /// Resolves when calls make it doubtful that the upstream still responds.
     async fn suspected(&self, shared: &SharedConnection) {
         tokio::select! {
             () = shared.client.suspected() => {}
@@ -369,7 +370,7 @@ impl Supervisor {
             tokio::time::sleep(step).await;
             let now = state.counts.calls.value();
             let is_used = now != calls
-                || state.running() > 0
+                || state.in_flight() > 0
                 || !self.connections.has_no_listener()
                 || client.is_at_work();
             calls = now;
@@ -381,7 +382,7 @@ impl Supervisor {
     fn fall_asleep(&self, client: &Arc<McpClient>) -> bool {
         self.set(&Availability::Idle);
         // A request that found it ready before the line above runs now, and is counted.
-        let is_idle = self.connections.state.running() == 0;
+        let is_idle = self.connections.state.in_flight() == 0;
         if !is_idle {
             self.set(&Availability::Ready(client.clone()));
         }

@@ -9,8 +9,8 @@ use crate::mcp::{Era, code};
 use crate::upstream::failure::Failure;
 use crate::upstream::pool::connections::{Connections, SharedConnection, given_up};
 
-/// Pauses before one era is asked for again, if the other is there.
-const HIDDEN_PAUSES: [Duration; 3] =
+/// Backoffs before one era is asked for again, if the other is there.
+const HIDDEN_BACKOFFS: [Duration; 3] =
     [Duration::from_millis(100), Duration::from_millis(400), Duration::from_secs(2)];
 
 /// Opens the shared connections, one or two, with all handshakes made.
@@ -21,10 +21,10 @@ pub(crate) async fn probe(connections: &Connections) -> Result<Vec<SharedConnect
     let mut shared = connections.open_shared().await?;
     let mut modern = shared.discover().await;
     let mut legacy = shared.initialize(connections).await;
-    for pause in HIDDEN_PAUSES {
+    for delay in HIDDEN_BACKOFFS {
         // A proxy's page or an outage says nothing about an era that the upstream may support.
         let is_hidden = |era, made: &Result<(), Failure>| {
-            let is_silent = made.as_ref().is_err_and(|failure| !failure.meaning().is_answer);
+            let is_silent = made.as_ref().is_err_and(|failure| !failure.meaning().is_response);
             is_silent && connections.state.catalogs.may_support(era)
         };
         let is_modern_hidden = legacy.is_ok() && is_hidden(Era::Modern, &modern);
@@ -33,7 +33,7 @@ pub(crate) async fn probe(connections: &Connections) -> Result<Vec<SharedConnect
         {
             break;
         }
-        tokio::time::sleep(pause).await;
+        tokio::time::sleep(delay).await;
         if is_modern_hidden {
             modern = shared.discover().await;
         } else {
@@ -41,7 +41,7 @@ pub(crate) async fn probe(connections: &Connections) -> Result<Vec<SharedConnect
         }
     }
     if modern.is_err() && is_modern_only(&legacy) {
-        // The answer to the first question arrived too late, but it made the upstream modern.
+        // The response to the first server request arrived too late, but it made the upstream modern.
         shared.discover().await?;
     }
     if !connections.connector.starts_process() {

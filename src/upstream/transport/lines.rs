@@ -9,7 +9,7 @@ use tokio::io::{AsyncRead, AsyncReadExt};
 const READ_BYTES: usize = 16 * 1024;
 /// A buffer that grew beyond this for one line is given back.
 const KEEP_BYTES: usize = 256 * 1024;
-/// Bytes kept of a line that is too long: enough to find the request that it answers.
+/// Bytes kept of a line that is too long: enough to find the request to which it responds.
 const HEAD_BYTES: usize = 4 * 1024;
 
 /// Item of an upstream's output.

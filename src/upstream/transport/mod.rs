@@ -26,7 +26,7 @@ pub(super) enum Incoming {
     Message(Bytes),
     /// A message longer than the limit was skipped; its first bytes.
     TooLong(Bytes),
-    /// The stream ended before the answer and is taken up again after a pause.
+    /// The stream ended before the response and is taken up again after a pause.
     Pause {
         /// Milliseconds.
         retry_ms: u64,
@@ -52,10 +52,10 @@ pub(super) trait Transport: Send + Sync + 'static {
     /// [`Connection::incoming`]. `request` and `era` are for headers that repeat parts of the message.
     fn request(&self, message: Bytes, request: &Request, era: Era) -> IncomingStream;
 
-    /// Sends a message that has no answer; waits while the upstream does not read, in bounded time.
+    /// Sends a message that has no response; waits while the upstream does not read, in bounded time.
     fn send(&self, message: Bytes) -> BoxFuture<'_, Result<(), Failure>>;
 
-    /// Sends a cancellation or an answer of the node in the background; false if too many wait already.
+    /// Sends a cancellation or a response of the node in the background; false if too many wait already.
     fn try_send(&self, message: Bytes) -> bool;
 
     /// Sends a client's notification without waiting. Of many that wait the oldest may go; false if one did.
@@ -69,7 +69,7 @@ pub(super) trait Transport: Send + Sync + 'static {
     /// The upstream has confirmed the session, so it may send messages by itself.
     fn on_initialized(&self) {}
 
-    /// Whether each request has its own stream: its answer arrives there or never.
+    /// Whether each request has its own stream: its response arrives there or never.
     fn has_own_streams(&self) -> bool {
         false
     }
@@ -85,12 +85,12 @@ pub(super) trait Transport: Send + Sync + 'static {
         None
     }
 
-    /// Ends the connection in bounded time; `why` is the first sign of its end. Returns everything known by
-    /// then.
-    fn close(&self, why: Arc<str>) -> BoxFuture<'_, Failure>;
+    /// Ends the connection in bounded time; `reason` is the first sign of its end. Returns everything known
+    /// by then.
+    fn close(&self, reason: Arc<str>) -> BoxFuture<'_, Failure>;
 }
 
-/// Way to open connections to one upstream.
+/// Route to open connections to one upstream.
 pub(super) trait Connector: Send + Sync + 'static {
     /// Opens one. `is_shared`: it is the node's own, for whatever belongs to no session of a client.
     fn connect(&self, is_shared: bool) -> BoxFuture<'_, Result<Connection, Failure>>;

@@ -142,7 +142,7 @@ fn a_full_disk_refuses_entries_before_they_are_written_and_recovers() {
     assert_eq!(store.log_bounds().last, Some(99));
     assert_eq!(store.read(90, 200).unwrap(), entries(90..100));
     wait(|done| store.put_meta(MetaKey::Vote, b"v".to_vec(), done)).expect("votes may use the reserve");
-    store.purge_to(50).expect("what makes room may use the reserve");
+    store.purge_to(50).expect("what frees space may use the reserve");
     faults.set_free_bytes(1000);
     assert!(wait(|done| store.put_meta(MetaKey::Vote, b"w".to_vec(), done)).unwrap_err().is_retryable());
     faults.set_free_bytes(1_048_871);

@@ -9,7 +9,7 @@ use crate::common::{options, wait};
 const LAST: u64 = 600;
 const ROUNDS: u64 = 60;
 
-/// Reads all of `store` until `work` is done, and hands each answer to `check`. At least once.
+/// Reads all of `store` until `work` is done, and hands each response to `check`. At least once.
 fn read_during(store: &Store, work: impl FnOnce() + Send, check: impl Fn(Vec<(u64, Vec<u8>)>)) {
     let is_over = AtomicBool::new(false);
     std::thread::scope(|scope| {

@@ -84,7 +84,7 @@ def context(ctx: Context) -> str:
 
 @server.tool()
 async def log(ctx: Context) -> str:
-    """Logs one line at level info, then answers."""
+    """Logs one line at level info, then responds."""
     await ctx.info("a line of log")
     return "logged"
 

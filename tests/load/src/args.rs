@@ -8,7 +8,7 @@ use clap::{Args, Parser, Subcommand, ValueEnum};
 use serde_json::{Value, json};
 
 use crate::report::Expectation;
-use crate::script::{Question, Revision};
+use crate::script::{Revision, Workload};
 use crate::target::Target;
 
 /// Load generator for MCP servers
@@ -62,7 +62,7 @@ pub(crate) struct LoadArgs {
     /// Number of connections
     #[arg(long, value_name = "N", default_value_t = 100, value_parser = positive)]
     pub(crate) connections: u32,
-    /// New connections a second; by default 1000 for `ramp`, otherwise as many as possible
+    /// New connections per second; by default 1000 for `ramp`, otherwise as many as possible
     #[arg(long, value_name = "N", value_parser = positive)]
     pub(crate) connect_rate: Option<u32>,
     /// Request to send
@@ -83,7 +83,7 @@ pub(crate) struct LoadArgs {
     /// Header of each request by HTTP, for example 'Authorization: Bearer abc'; may be repeated
     #[arg(long, value_name = "NAME: VALUE")]
     pub(crate) header: Vec<String>,
-    /// Process of a server on this machine, to report its processor time and memory; may be repeated
+    /// Process of a server on this machine, to report its CPU time and memory; may be repeated
     #[arg(long, value_name = "PID")]
     pub(crate) pid: Vec<u32>,
     /// Fail unless this holds, for example 'p99<50ms', 'lost=0' or 'rate>10000'; may be repeated
@@ -117,11 +117,11 @@ pub(crate) struct RunArgs {
     /// Seconds of the measurement
     #[arg(long, value_name = "S", default_value_t = 10, value_parser = clap::value_parser!(u64).range(1..))]
     pub(crate) duration: u64,
-    /// Requests a second of all connections together. A latency counts from the moment at which the request
+    /// Requests per second of all connections together. A latency counts from the moment at which the request
     /// was due, sent or not
     #[arg(long, value_name = "N", default_value_t = 1_000, value_parser = positive)]
     pub(crate) rate: u32,
-    /// Send the next request of a connection after its answer, to find the highest rate
+    /// Send the next request of a connection after its response, to find the highest rate
     #[arg(long, conflicts_with = "rate")]
     pub(crate) closed: bool,
 }
@@ -198,7 +198,7 @@ impl LoadArgs {
     ///
     /// # Errors
     /// Options that contradict each other.
-    pub(crate) fn question(&self) -> Result<Question> {
+    pub(crate) fn workload(&self) -> Result<Workload> {
         let text =
             (self.method == Method::Call && self.arguments.is_none()).then(|| "x".repeat(self.payload));
         let (method, params) = match self.method {
@@ -218,6 +218,6 @@ impl LoadArgs {
             ensure!(!header.contains(['\r', '\n']), "a header is one line");
             headers += &format!("{}: {}\r\n", name.trim(), value.trim());
         }
-        Ok(Question { revision: self.era, method: method.to_owned(), params, text, headers })
+        Ok(Workload { revision: self.era, method: method.to_owned(), params, text, headers })
     }
 }

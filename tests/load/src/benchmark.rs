@@ -1,4 +1,4 @@
-//! The results of a benchmark: each figure beside its target and that of the smallest possible servers, as a
+//! The results of a benchmark: each metric beside its target and that of the baseline servers, as a
 //! table, as a page, and for programs.
 
 mod chart;
@@ -15,8 +15,8 @@ use serde_json::{Value, json};
 use crate::args::ReportArgs;
 use crate::report;
 
-/// Changes that two runs of the same build can show on a shared machine, for figures that were measured once
-/// and compared with the smallest possible servers. Others that were measured once say too little.
+/// Changes that two runs of the same build can show on a shared machine, for metrics that were measured once
+/// and compared with the baseline servers. Others that were measured once say too little.
 const NOISE: f64 = 0.5;
 /// Changes of medians that two runs can show although their ranges do not overlap.
 const NOISE_OF_MEDIANS: f64 = 0.05;
@@ -25,21 +25,21 @@ const SEVERAL: usize = 3;
 /// Clients from which on the memory of each can be told from that of the process.
 const MANY: u64 = 10_000;
 
-/// Condition for a figure.
+/// Condition for a metric.
 #[derive(Clone, Copy)]
 enum Target {
     AtMost(f64),
-    /// At least this part of what the smallest possible servers have.
+    /// At least this part of what the baseline servers have.
     AtLeastOfFloor(f64),
     None,
 }
 
-/// Figure that each run of a benchmark has.
+/// Metric that each run of a benchmark has.
 struct Measure {
     benchmark: &'static str,
     name: &'static str,
     unit: &'static str,
-    /// Its place in the report of a run.
+    /// Its index in the report of a run.
     path: &'static str,
     target: Target,
     /// Promise of the Erlang system that came before.
@@ -56,17 +56,17 @@ const fn measure(
     Measure { benchmark, name, unit, path, target, claim }
 }
 
-/// All figures with their targets.
+/// All metrics with their targets.
 const MEASURES: [Measure; 15] = [
-    measure(("throughput", "requests", "a second"), "/rate", Target::AtLeastOfFloor(0.5), "125,000"),
-    measure(("throughput", "processor time", "us a request"), "/server_cpu_us_per_request", Target::None, ""),
-    measure(("throughput", "failed requests", ""), "/faults", Target::AtMost(0.0), ""),
+    measure(("throughput", "requests", "per second"), "/rate", Target::AtLeastOfFloor(0.5), "125,000"),
+    measure(("throughput", "CPU time", "µs per request"), "/server_cpu_us_per_request", Target::None, ""),
+    measure(("throughput", "failed requests", ""), "/errors", Target::AtMost(0.0), ""),
     measure(("latency", "median", "ms"), "/p50_ms", Target::None, "10"),
     measure(("latency", "95th percentile", "ms"), "/p95_ms", Target::None, "50"),
     measure(("latency", "99th percentile", "ms"), "/p99_ms", Target::None, "100"),
-    measure(("latency", "failed requests", ""), "/faults", Target::AtMost(0.0), ""),
+    measure(("latency", "failed requests", ""), "/errors", Target::AtMost(0.0), ""),
     measure(
-        ("scaling", "clients let in", "a second"),
+        ("scaling", "clients admitted", "per second"),
         "/connects_per_s",
         Target::AtLeastOfFloor(0.4),
         "8,000",
@@ -74,7 +74,7 @@ const MEASURES: [Measure; 15] = [
     measure(("scaling", "memory a client", "KB"), "/transports/TCP/server_kb", Target::AtMost(2.0), "80"),
     measure(("scaling", "lost connections", ""), "/lost", Target::AtMost(0.0), ""),
     measure(("sustained", "lost connections", ""), "/lost", Target::AtMost(0.0), "0"),
-    measure(("sustained", "failed requests", ""), "/faults", Target::AtMost(0.0), ""),
+    measure(("sustained", "failed requests", ""), "/errors", Target::AtMost(0.0), ""),
     measure(("sustained", "99th percentile", "ms"), "/p99_ms", Target::None, ""),
     measure(("failure", "lost connections", ""), "/lost", Target::None, ""),
     measure(("failure", "all clients are back", "s"), "/restored_after_s", Target::AtMost(10.0), "10"),
@@ -87,18 +87,18 @@ const EVENTS: [(&str, f64, &str); 3] = [
     ("the whole limit can be used again", 10_000.0, "10,000"),
 ];
 
-/// One figure of the results.
+/// One metric of the results.
 #[derive(Serialize)]
-struct Figure {
+struct Measurement {
     benchmark: String,
     clients: u64,
     name: String,
     unit: &'static str,
     value: f64,
-    /// That of the smallest possible servers.
+    /// That of the baseline servers.
     #[serde(skip_serializing_if = "Option::is_none")]
     floor: Option<f64>,
-    /// Each measurement, divided by that of the smallest possible servers if there is one.
+    /// Each measurement, divided by that of the baseline servers if there is one.
     measured: Vec<f64>,
     target: String,
     #[serde(skip_serializing_if = "Option::is_none")]
@@ -119,26 +119,26 @@ pub(crate) fn report(args: &ReportArgs) -> Result<ExitCode> {
     let text = fs::read_to_string(&args.runs).with_context(|| args.runs.display().to_string())?;
     // The last line of an interrupted run may be incomplete.
     let runs: Vec<Value> = text.lines().filter_map(|line| serde_json::from_str(line).ok()).collect();
-    let mut figures = figures(&runs);
+    let mut measurements = measurements(&runs);
     if let Some(path) = &args.compare {
         let old = fs::read_to_string(path).with_context(|| path.display().to_string())?;
         let old: Value = serde_json::from_str(&old).with_context(|| path.display().to_string())?;
-        for figure in &mut figures {
-            figure.compare(&old);
+        for measurement in &mut measurements {
+            measurement.compare(&old);
         }
     }
-    let missed = figures.iter().filter(|figure| figure.is_reached == Some(false)).count();
+    let missed = measurements.iter().filter(|measurement| measurement.is_reached == Some(false)).count();
     let verdict = match missed {
         0 => "All targets are reached.".to_owned(),
-        _ => format!("{missed} of {} figures miss their target.", figures.len()),
+        _ => format!("{missed} of {} measurements miss their target.", measurements.len()),
     };
     let about = runs.iter().find_map(|run| run.get("about")).cloned().unwrap_or_default();
-    let results = json!({ "verdict": verdict, "about": about, "figures": figures, "runs": runs });
+    let results = json!({ "verdict": verdict, "about": about, "measurements": measurements, "runs": runs });
     let file = |ending: &str| with_ending(&args.out, ending);
     fs::write(file("json"), serde_json::to_vec_pretty(&results)?)?;
-    fs::write(file("csv"), csv(&figures))?;
-    fs::write(file("html"), page::render(&figures, &results)?)?;
-    report::print(&format!("{}\n{verdict}\n{}\n", table(&figures), file("html").display()))?;
+    fs::write(file("csv"), csv(&measurements))?;
+    fs::write(file("html"), page::render(&measurements, &results)?)?;
+    report::print(&format!("{}\n{verdict}\n{}\n", table(&measurements), file("html").display()))?;
     Ok(ExitCode::from(u8::from(missed > 0)))
 }
 
@@ -148,9 +148,9 @@ fn with_ending(path: &Path, ending: &str) -> PathBuf {
     path.into()
 }
 
-/// All figures that `runs` have, in their order.
-fn figures(runs: &[Value]) -> Vec<Figure> {
-    let mut all: Vec<Figure> = Vec::new();
+/// All metrics that `runs` have, in their order.
+fn measurements(runs: &[Value]) -> Vec<Measurement> {
+    let mut all: Vec<Measurement> = Vec::new();
     for run in runs.iter().filter(|run| run["server"] == "cluster") {
         let (benchmark, clients) = (&run["benchmark"], run["clients"].as_u64().unwrap_or_default());
         for measure in MEASURES.iter().filter(|measure| *benchmark == measure.benchmark) {
@@ -169,7 +169,7 @@ fn figures(runs: &[Value]) -> Vec<Figure> {
                 same.filter_map(|run| value_at(run, measure.path)).collect()
             };
             let name = (measure.benchmark, clients, measure.name, measure.unit);
-            all.extend(Figure::new(name, of("cluster"), &of("floor"), measure.target, measure.claim));
+            all.extend(Measurement::new(name, of("cluster"), &of("floor"), measure.target, measure.claim));
         }
     }
     for (name, most, claim) in EVENTS {
@@ -178,9 +178,9 @@ fn figures(runs: &[Value]) -> Vec<Figure> {
         if times.len() > 1 {
             let median = format!("{name}, median of {}", times.len());
             let name = ("failure", 0, median.as_str(), "ms");
-            all.extend(Figure::new(name, times.clone(), &[], Target::None, ""));
+            all.extend(Measurement::new(name, times.clone(), &[], Target::None, ""));
         }
-        all.extend(Figure::new(("failure", 0, name, "ms"), times, &[], Target::AtMost(most), claim));
+        all.extend(Measurement::new(("failure", 0, name, "ms"), times, &[], Target::AtMost(most), claim));
     }
     all
 }
@@ -205,7 +205,7 @@ fn value_at(run: &Value, path: &str) -> Option<f64> {
     value.as_f64().or_else(|| value.as_object().map(sum))
 }
 
-impl Figure {
+impl Measurement {
     /// The median of what was `measured`, or the worst where it has a limit; `None` if it was not measured.
     fn new(
         (benchmark, clients, name, unit): (&str, u64, &str, &'static str),
@@ -213,7 +213,7 @@ impl Figure {
         floors: &[f64],
         target: Target,
         claim: &'static str,
-    ) -> Option<Figure> {
+    ) -> Option<Measurement> {
         let (middle, floor) = (median(&measured)?, median(floors));
         let (value, target, is_reached) = match target {
             Target::AtMost(most) => {
@@ -221,7 +221,7 @@ impl Figure {
                 (worst, format!("at most {most}"), Some(worst <= most))
             }
             Target::AtLeastOfFloor(part) => {
-                let target = format!("at least {part} of the smallest server");
+                let target = format!("at least {part} of the baseline server");
                 (middle, target, floor.map(|floor| middle >= floor * part))
             }
             Target::None => (middle, String::new(), None),
@@ -233,7 +233,7 @@ impl Figure {
         };
         let (benchmark, name) = (benchmark.to_owned(), name.to_owned());
         let (before, is_changed) = (None, false);
-        Some(Figure {
+        Some(Measurement {
             benchmark,
             clients,
             name,
@@ -255,7 +255,7 @@ impl Figure {
 
     /// Adds the value that the results of another run have.
     fn compare(&mut self, results: &Value) {
-        let all = results["figures"].as_array().map(Vec::as_slice).unwrap_or_default();
+        let all = results["measurements"].as_array().map(Vec::as_slice).unwrap_or_default();
         let word = |old: &Value, key: &str| old[key].as_str().unwrap_or_default().to_owned();
         let clients = |old: &Value| old["clients"].as_u64().unwrap_or_default();
         let same = |old: &&Value| self.is(&word(old, "benchmark"), clients(old), &word(old, "name"));
@@ -273,7 +273,7 @@ impl Figure {
         self.is_changed = (high < old_low || old_high < low) && (now - then).abs() > noise * then.abs();
     }
 
-    /// Part of the figure of the smallest possible servers.
+    /// Part of the metric of the baseline servers.
     fn ratio(&self) -> Option<f64> {
         self.floor.filter(|floor| *floor > 0.0).map(|floor| self.value / floor)
     }
@@ -284,14 +284,15 @@ impl Figure {
     }
 }
 
-fn csv(figures: &[Figure]) -> String {
+fn csv(measurements: &[Measurement]) -> String {
     let number = |value: Option<f64>| value.map(|value| value.to_string()).unwrap_or_default();
     let mut text =
-        "benchmark,clients,figure,unit,value,smallest_server,ratio,target,reached,before\n".to_owned();
-    for figure in figures {
-        let Figure { benchmark, clients, name, unit, value, floor, target, is_reached, before, .. } = figure;
+        "benchmark,clients,measurement,unit,value,baseline,ratio,target,reached,before\n".to_owned();
+    for measurement in measurements {
+        let Measurement { benchmark, clients, name, unit, value, floor, target, is_reached, before, .. } =
+            measurement;
         let reached = is_reached.map(|is_reached| is_reached.to_string()).unwrap_or_default();
-        let (floor, ratio, before) = (number(*floor), number(figure.ratio()), number(*before));
+        let (floor, ratio, before) = (number(*floor), number(measurement.ratio()), number(*before));
         text += &format!(
             "{benchmark},{clients},\"{name}\",{unit},{value},{floor},{ratio},{target},{reached},{before}\n"
         );
@@ -299,20 +300,25 @@ fn csv(figures: &[Figure]) -> String {
     text
 }
 
-fn table(figures: &[Figure]) -> String {
+fn table(measurements: &[Measurement]) -> String {
     let mut text = String::new();
-    for figure in figures {
-        let mark = match figure.is_reached {
+    for measurement in measurements {
+        let mark = match measurement.is_reached {
             Some(true) => "ok    ",
             Some(false) => "MISSED",
             None => "      ",
         };
-        text += &format!("{mark} {:52} {:>10.1} {:9}", figure.subject(), figure.value, figure.unit);
-        if let Some(ratio) = figure.ratio() {
-            text += &format!(" {ratio:.2} of the smallest server");
+        text += &format!(
+            "{mark} {:52} {:>10.1} {:9}",
+            measurement.subject(),
+            measurement.value,
+            measurement.unit
+        );
+        if let Some(ratio) = measurement.ratio() {
+            text += &format!(" {ratio:.2} of the baseline server");
         }
-        if let Some(before) = figure.before {
-            text += &format!(" before {before:.1}{}", if figure.is_changed { ", CHANGED" } else { "" });
+        if let Some(before) = measurement.before {
+            text += &format!(" before {before:.1}{}", if measurement.is_changed { ", CHANGED" } else { "" });
         }
         text = text.trim_end().to_owned() + "\n";
     }
@@ -341,21 +347,21 @@ mod tests {
     }
 
     #[test]
-    fn medians_are_compared_with_the_smallest_server_and_the_worst_counts_for_limits() {
+    fn medians_are_compared_with_the_baseline_server_and_the_worst_counts_for_limits() {
         let event = |ms| json!({ "benchmark": "failure", "event": "another node leads", "ms": ms });
         let runs = [
-            run("throughput", "floor", 9, json!({ "rate": 1000, "faults": {} })),
-            run("throughput", "cluster", 9, json!({ "rate": 499, "faults": { "error 1": 2 } })),
-            run("throughput", "floor", 9, json!({ "rate": 1010, "faults": {} })),
-            run("throughput", "cluster", 9, json!({ "rate": 400, "faults": {} })),
-            run("throughput", "floor", 9, json!({ "rate": 900, "faults": {} })),
-            run("throughput", "cluster", 9, json!({ "rate": 800, "faults": {} })),
-            run("sustained", "cluster", 9, json!({ "lost": {}, "faults": {}, "p99_ms": 3 })),
+            run("throughput", "floor", 9, json!({ "rate": 1000, "errors": {} })),
+            run("throughput", "cluster", 9, json!({ "rate": 499, "errors": { "error 1": 2 } })),
+            run("throughput", "floor", 9, json!({ "rate": 1010, "errors": {} })),
+            run("throughput", "cluster", 9, json!({ "rate": 400, "errors": {} })),
+            run("throughput", "floor", 9, json!({ "rate": 900, "errors": {} })),
+            run("throughput", "cluster", 9, json!({ "rate": 800, "errors": {} })),
+            run("sustained", "cluster", 9, json!({ "lost": {}, "errors": {}, "p99_ms": 3 })),
             event(900),
             event(2_100),
             event(100),
         ];
-        let seen = figures(&runs);
+        let seen = measurements(&runs);
         let seen: Vec<_> =
             seen.iter().map(|one| (&*one.name, one.value, one.ratio(), one.is_reached)).collect();
         let expected = [
@@ -380,13 +386,13 @@ mod tests {
     fn only_a_difference_above_the_noise_is_a_change() {
         let rates = |cluster: [u64; 3], floor: u64| {
             let run = |server, rate| run("throughput", server, 9, json!({ "rate": rate }));
-            figures(&cluster.map(|rate| [run("floor", floor), run("cluster", rate)]).concat())
+            measurements(&cluster.map(|rate| [run("floor", floor), run("cluster", rate)]).concat())
         };
         let is_changed = |now: [u64; 3], floor| {
-            let before = json!({ "figures": rates([500, 520, 480], 1_000) });
-            let mut figures = rates(now, floor);
-            figures[0].compare(&before);
-            (figures[0].before, figures[0].is_changed)
+            let before = json!({ "measurements": rates([500, 520, 480], 1_000) });
+            let mut measurements = rates(now, floor);
+            measurements[0].compare(&before);
+            (measurements[0].before, measurements[0].is_changed)
         };
         assert_eq!(is_changed([510, 490, 530], 1_000), (Some(500.0), false), "the ranges overlap");
         assert_eq!(is_changed([250, 260, 240], 500), (Some(500.0), false), "the machine is slower");

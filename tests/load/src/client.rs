@@ -72,21 +72,21 @@ impl Client {
             client.exchange(script.initialize(), "", Some(0)).await?.right()?;
             client.exchange(INITIALIZED, "", None).await?.right()?;
         }
-        client.ask().await?.right()?;
+        client.send_request().await?.right()?;
         Ok(client)
     }
 
-    /// Sends the question and checks its answer.
+    /// Sends the request and checks its response.
     ///
     /// # Errors
-    /// The connection broke, or the server sent something that is not an answer.
-    pub(crate) async fn ask(&mut self) -> Result<Outcome> {
+    /// The connection broke, or the server sent something that is not a response.
+    pub(crate) async fn send_request(&mut self) -> Result<Outcome> {
         let (script, id) = (self.script.clone(), self.next_id);
         self.next_id += 1;
-        self.exchange(&script.question(id), &script.question_head, Some(id)).await
+        self.exchange(&script.workload(id), &script.question_head, Some(id)).await
     }
 
-    /// Sends a message, and waits for its answer if it has an id.
+    /// Sends a message, and waits for its response if it has an id.
     async fn exchange(&mut self, body: &str, headers: &str, id: Option<u64>) -> Result<Outcome> {
         let (script, at) = (&*self.script, &self.script.targets[self.target]);
         match &mut self.link {
@@ -106,7 +106,7 @@ impl Client {
                 if let Some(id) = head.field("mcp-session-id").filter(|_| session.is_empty()) {
                     *session = format!("Mcp-Session-Id: {id}\r\n");
                 }
-                http_answer(wire, &head, body, script, id).await
+                http_response(wire, &head, body, script, id).await
             }
             Link::WebSocket(socket) => {
                 socket.send(Message::text(body)).await?;
@@ -132,7 +132,7 @@ impl Client {
         }
     }
 
-    /// Reads what comes unasked, and answers pings. Returns why the connection broke.
+    /// Reads what comes unasked, and responds to pings. Returns why the connection broke.
     pub(crate) async fn idle(&mut self) -> anyhow::Error {
         loop {
             let read = match &mut self.link {
@@ -150,8 +150,8 @@ impl Client {
     }
 }
 
-/// Reads the answer to a request by HTTP, to its end.
-async fn http_answer(
+/// Reads the response to a request by HTTP, to its end.
+async fn http_response(
     wire: &mut Wire,
     head: &Head,
     mut body: Body,
@@ -173,7 +173,7 @@ async fn http_answer(
     while let Some(message) = if is_stream { events.next(wire).await? } else { None } {
         outcome = outcome.or(script.judge(&message, id)?);
     }
-    outcome.context("the answer has no result")
+    outcome.context("the response has no result")
 }
 
 /// Code of an error by HTTP: that of its JSON, otherwise the status.

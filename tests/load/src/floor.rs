@@ -1,4 +1,4 @@
-//! The least that a server of these requests can do: accept, read, parse with serde, write an answer. Claims
+//! The least that a server of these requests can do: accept, read, parse with serde, write a response. Claims
 //! about speed compare a server with this one in the same run.
 
 use std::borrow::Cow;
@@ -64,17 +64,17 @@ async fn converse(mut stream: TcpStream, transport: FloorTransport) -> Result<()
         };
         let call: Call<'_> = serde_json::from_slice(&read[body..end])?;
         let (id, text) = (call.id, &call.params.arguments.text);
-        let answer = format!(
+        let response = format!(
             r#"{{"jsonrpc":"2.0","id":{id},"result":{{"content":[{{"type":"text","text":"{text}"}}]}}}}"#
         );
-        let answer = match transport {
-            FloorTransport::Tcp => answer + "\n",
+        let response = match transport {
+            FloorTransport::Tcp => response + "\n",
             FloorTransport::Http | FloorTransport::Proxy => format!(
-                "HTTP/1.1 200 OK\r\nContent-Type: application/json\r\nContent-Length: {}\r\n\r\n{answer}",
-                answer.len()
+                "HTTP/1.1 200 OK\r\nContent-Type: application/json\r\nContent-Length: {}\r\n\r\n{response}",
+                response.len()
             ),
         };
-        stream.write_all(answer.as_bytes()).await?;
+        stream.write_all(response.as_bytes()).await?;
         read.drain(..end);
         if read.is_empty() {
             read = Vec::new();

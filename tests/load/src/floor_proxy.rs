@@ -1,5 +1,5 @@
 //! The least that an HTTP proxy can do: read a request, send it on over a kept connection, and return the
-//! answer. What a node takes for a call to an upstream server is compared with this.
+//! response. What a node takes for a call to an upstream server is compared with this.
 
 use std::net::SocketAddr;
 

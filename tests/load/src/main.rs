@@ -1,6 +1,6 @@
-//! `erlmcp-load`: how many requests a second an MCP server takes, how fast it answers, and at what cost.
+//! `erlmcp-load`: how many requests per second an MCP server takes, how fast it responds, and at what cost.
 //!
-//! It uses no code of the node, so that it finds faults that a shared parser would hide.
+//! It uses no code of the node, so that it finds errors that a shared parser would hide.
 
 mod args;
 mod benchmark;

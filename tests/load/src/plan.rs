@@ -5,13 +5,13 @@ use std::collections::{BTreeMap, BTreeSet};
 use hdrhistogram::Histogram;
 use serde::{Deserialize, Serialize};
 
-use crate::script::Question;
+use crate::script::Workload;
 use crate::target::{Target, Transport};
 
 /// Part of a run that one process does.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub(crate) struct Plan {
-    pub(crate) question: Question,
+    pub(crate) workload: Workload,
     pub(crate) targets: Vec<Target>,
     /// Share of each target in the connections.
     pub(crate) weights: Vec<u32>,
@@ -19,9 +19,9 @@ pub(crate) struct Plan {
     pub(crate) numbers: (u32, u32),
     /// Connections of all processes.
     pub(crate) connections: u32,
-    /// New connections a second, of all processes together; `None` for as many as possible.
+    /// New connections per second, of all processes together; `None` for as many as possible.
     pub(crate) connects_per_s: Option<f64>,
-    /// Seconds between two requests of a connection; `None`: the next one follows the answer.
+    /// Seconds between two requests of a connection; `None`: the next one follows the response.
     pub(crate) interval_s: Option<f64>,
     /// Seconds of the measurement.
     pub(crate) duration_s: u64,
@@ -84,8 +84,8 @@ pub(crate) struct Counts {
     pub(crate) given_up: Causes,
     /// Connections that broke, by cause.
     pub(crate) lost: Causes,
-    /// Answers that are not right, by kind.
-    pub(crate) faults: Causes,
+    /// Responses that are not right, by kind.
+    pub(crate) errors: Causes,
     /// Requests that this program sent too late.
     pub(crate) late: u64,
 }
@@ -100,7 +100,7 @@ impl Counts {
             (&mut self.refused, &other.refused),
             (&mut self.given_up, &other.given_up),
             (&mut self.lost, &other.lost),
-            (&mut self.faults, &other.faults),
+            (&mut self.errors, &other.errors),
         ] {
             for (cause, count) in from {
                 *to.entry(cause.clone()).or_default() += count;
@@ -122,7 +122,7 @@ mod tests {
 
     #[test]
     fn connections_are_shared_by_weight() {
-        let question = Question {
+        let workload = Workload {
             revision: Revision::Modern,
             method: String::new(),
             params: serde_json::Value::Null,
@@ -130,7 +130,7 @@ mod tests {
             headers: String::new(),
         };
         let plan = Plan {
-            question,
+            workload,
             targets: Vec::new(),
             weights: vec![7, 1, 2],
             numbers: (0, 0),

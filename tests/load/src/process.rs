@@ -1,4 +1,4 @@
-//! Processor time and memory of a server on this machine, from /proc.
+//! CPU time and memory of a server on this machine, from /proc.
 
 use anyhow::{Context as _, Result};
 

@@ -34,7 +34,7 @@ pub(crate) struct Second {
     pub(crate) p50_ms: f64,
     pub(crate) p99_ms: f64,
     pub(crate) max_ms: f64,
-    pub(crate) faults: u64,
+    pub(crate) errors: u64,
     pub(crate) lost: u64,
     #[serde(skip)]
     latency: Histogram<u64>,
@@ -87,7 +87,7 @@ impl Progress {
             self.seconds.push(Second::new(self.seconds.len()));
         }
         let row = &mut self.seconds[second];
-        row.faults += tick.counts.faults.values().sum::<u64>();
+        row.errors += tick.counts.errors.values().sum::<u64>();
         row.lost += tick.counts.lost.values().sum::<u64>();
         for (us, count) in &tick.latency {
             row.latency.record_n(*us, *count)?;
@@ -141,7 +141,7 @@ impl Second {
             p50_ms: 0.0,
             p99_ms: 0.0,
             max_ms: 0.0,
-            faults: 0,
+            errors: 0,
             lost: 0,
             latency: histogram(),
         }

@@ -29,7 +29,7 @@ pub(crate) fn ms(us: u64) -> f64 {
     us as f64 / 1_000.0
 }
 
-/// Figures of a run. Latencies are in milliseconds.
+/// Metrics of a run. Latencies are in milliseconds.
 #[derive(Serialize)]
 pub(crate) struct Report<'a> {
     transports: BTreeMap<&'static str, Held>,
@@ -49,7 +49,7 @@ pub(crate) struct Report<'a> {
     /// Seconds from the first loss until as many were open as before.
     #[serde(skip_serializing_if = "Option::is_none")]
     restored_after_s: Option<usize>,
-    faults: &'a Causes,
+    errors: &'a Causes,
     late: u64,
     own_cpu_us_per_request: f64,
     /// Only if the server is on this machine.
@@ -116,7 +116,7 @@ impl<'a> Report<'a> {
             percentiles: PARTS.iter().map(|part| (*part, quantile(*part))).collect(),
             lost: &all.counts.lost,
             restored_after_s: restored_after_s(&all.seconds),
-            faults: &all.counts.faults,
+            errors: &all.counts.errors,
             late: all.counts.late,
             own_cpu_us_per_request: used(|sample| sample.own_cpu_s),
             server_cpu_us_per_request: (!args.pid.is_empty()).then(|| used(|sample| sample.servers.cpu_s)),
@@ -130,17 +130,17 @@ impl<'a> Report<'a> {
 
     /// A line for each second.
     pub(crate) fn to_csv(&self) -> String {
-        let mut text = "second,open,requests,p50_ms,p99_ms,max_ms,faults,lost\n".to_owned();
+        let mut text = "second,open,requests,p50_ms,p99_ms,max_ms,errors,lost\n".to_owned();
         for row in self.seconds {
-            let Second { second, open, requests, p50_ms, p99_ms, max_ms, faults, lost, .. } = row;
-            text += &format!("{second},{open},{requests},{p50_ms},{p99_ms},{max_ms},{faults},{lost}\n");
+            let Second { second, open, requests, p50_ms, p99_ms, max_ms, errors, lost, .. } = row;
+            text += &format!("{second},{open},{requests},{p50_ms},{p99_ms},{max_ms},{errors},{lost}\n");
         }
         text
     }
 
     pub(crate) fn to_text(&self) -> String {
         let mut text = format!(
-            "clients  {:.0} a second were admitted, {} connections are open at the end\n",
+            "clients  {:.0} per second were admitted, {} connections are open at the end\n",
             self.connects_per_s, self.open
         );
         for (name, Held { connections, server_kb, kernel_kb }) in &self.transports {
@@ -155,12 +155,12 @@ impl<'a> Report<'a> {
         }
         if self.requests > 0 {
             text += &format!(
-                "requests {} answered, {:.0} a second\n\
+                "requests {} completed, {:.0} per second\n\
                  latency  p50 {:.2} ms   p95 {:.2} ms   p99 {:.2} ms   max {:.2} ms\n",
                 self.requests, self.rate, self.p50_ms, self.p95_ms, self.p99_ms, self.max_ms
             );
         }
-        for (kind, causes) in [("refused", self.refused), ("lost", self.lost), ("faults", self.faults)] {
+        for (kind, causes) in [("refused", self.refused), ("lost", self.lost), ("errors", self.errors)] {
             if causes.is_empty() {
                 text += &format!("{kind:8} 0\n");
             }
@@ -172,10 +172,9 @@ impl<'a> Report<'a> {
             text += &format!("restored all connections were open again {seconds} s after the first loss\n");
         }
         if self.requests > 0 {
-            text +=
-                &format!("cost     {:.1} us of processor time a request here", self.own_cpu_us_per_request);
+            text += &format!("cost     {:.1} µs CPU per request here", self.own_cpu_us_per_request);
             if let Some(us) = self.server_cpu_us_per_request {
-                text += &format!(", {us:.1} us at the server");
+                text += &format!(", {us:.1} µs at the server");
             }
             text += "\n";
         }
@@ -215,7 +214,7 @@ impl FromStr for Expectation {
 
     fn from_str(text: &str) -> Result<Expectation> {
         let wanted = "an expectation looks like p99<50ms; names: p50, p95, p99, max, rate, connects, open, \
-                      refused, lost, faults";
+                      refused, lost, errors";
         let at = text.find(['<', '>', '=']).context(wanted)?;
         let measured: fn(&Report<'_>) -> f64 = match text[..at].trim() {
             "p50" => |report| report.p50_ms,
@@ -223,7 +222,7 @@ impl FromStr for Expectation {
             "p99" => |report| report.p99_ms,
             "max" => |report| report.max_ms,
             "lost" => |report| report.lost.values().sum::<u64>() as f64,
-            "faults" => |report| report.faults.values().sum::<u64>() as f64,
+            "errors" => |report| report.errors.values().sum::<u64>() as f64,
             "refused" => |report| report.refused.values().sum::<u64>() as f64,
             "rate" => |report| report.rate,
             "connects" => |report| report.connects_per_s,
@@ -275,7 +274,7 @@ mod tests {
             percentiles: Vec::new(),
             lost: &none,
             restored_after_s: None,
-            faults: &none,
+            errors: &none,
             late: 0,
             own_cpu_us_per_request: 0.0,
             server_cpu_us_per_request: None,

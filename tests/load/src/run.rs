@@ -25,7 +25,7 @@ const PER_PROCESS: u32 = 18_000;
 const OTHER_FILES: u64 = 64;
 /// Seconds in which all clients of a run must be let in.
 const PATIENCE_S: u64 = 30;
-/// New connections a second of `ramp`.
+/// New connections per second of `ramp`.
 const RAMP_RATE: u32 = 1_000;
 
 /// Resources at one moment.
@@ -33,7 +33,7 @@ pub(crate) struct Sample {
     /// Connections that are open.
     pub(crate) open: u64,
     pub(crate) servers: Used,
-    /// Processor time of this program.
+    /// CPU time of this program.
     pub(crate) own_cpu_s: f64,
     pub(crate) kernel_kb: u64,
 }
@@ -86,7 +86,7 @@ fn plan(args: &LoadArgs) -> Result<Plan> {
     let weights = if args.weights.is_empty() { vec![1; args.targets.len()] } else { args.weights.clone() };
     ensure!(weights.len() == args.targets.len(), "--weights needs one number for each server");
     Ok(Plan {
-        question: args.question()?,
+        workload: args.workload()?,
         targets: args.targets.clone(),
         weights,
         numbers: (0, 0),

@@ -1,4 +1,4 @@
-//! The requests that all connections send, and the check of their answers.
+//! The requests that all connections send, and the check of their responses.
 
 use std::borrow::Cow;
 use std::fmt;
@@ -35,23 +35,23 @@ impl Revision {
 
 /// The request that is sent again and again.
 #[derive(Clone, Debug, Serialize, Deserialize)]
-pub(crate) struct Question {
+pub(crate) struct Workload {
     pub(crate) revision: Revision,
     pub(crate) method: String,
     pub(crate) params: Value,
-    /// Text that the answer must return.
+    /// Text that the response must return.
     pub(crate) text: Option<String>,
     /// More lines for the head of requests by HTTP, each with its end.
     pub(crate) headers: String,
 }
 
-/// A question, prepared for each target.
+/// A request, prepared for each target.
 pub(crate) struct Script {
     pub(crate) targets: Vec<Prepared>,
     pub(crate) revision: Revision,
     before_id: String,
     behind_id: String,
-    /// More headers of a question by HTTP.
+    /// More headers of a request by HTTP.
     pub(crate) question_head: String,
     text: Option<String>,
     initialize: String,
@@ -66,8 +66,8 @@ pub(crate) struct Prepared {
 }
 
 impl Script {
-    pub(crate) fn new(question: Question, targets: Vec<Target>) -> Script {
-        let Question { revision, method, mut params, text, headers } = question;
+    pub(crate) fn new(workload: Workload, targets: Vec<Target>) -> Script {
+        let Workload { revision, method, mut params, text, headers } = workload;
         let mut question_head = String::new();
         if revision == Revision::Modern {
             params["_meta"] = json!({ "io.modelcontextprotocol/protocolVersion": revision.name(),
@@ -100,7 +100,7 @@ impl Script {
         }
     }
 
-    pub(crate) fn question(&self, id: u64) -> String {
+    pub(crate) fn workload(&self, id: u64) -> String {
         format!("{}{id}{}", self.before_id, self.behind_id)
     }
 
@@ -108,18 +108,18 @@ impl Script {
         &self.initialize
     }
 
-    /// Judges a message; `None` if it is not an answer. Request 0 is `initialize`.
+    /// Judges a message; `None` if it is not a response. Request 0 is `initialize`.
     pub(crate) fn judge(&self, message: &[u8], id: u64) -> Result<Option<Outcome>> {
-        let answer: Answer<'_> = serde_json::from_slice(message).context("the answer is not JSON")?;
-        if answer.method.is_some() {
+        let response: Response<'_> = serde_json::from_slice(message).context("the response is not JSON")?;
+        if response.method.is_some() {
             return Ok(None);
         }
-        if let Some(fault) = answer.error {
-            return Ok(Some(Outcome::Refused(format!("error {}", fault.code))));
+        if let Some(error) = response.error {
+            return Ok(Some(Outcome::Refused(format!("error {}", error.code))));
         }
-        let text = answer.result.as_ref().and_then(|result| result.content.first()?.text.as_deref());
-        let is_right = answer.id == Some(id)
-            && answer.result.is_some()
+        let text = response.result.as_ref().and_then(|result| result.content.first()?.text.as_deref());
+        let is_right = response.id == Some(id)
+            && response.result.is_some()
             && (id == 0 || self.text.is_none() || text == self.text.as_deref());
         Ok(Some(if is_right { Outcome::Right } else { Outcome::Wrong }))
     }
@@ -133,14 +133,14 @@ impl Prepared {
     }
 }
 
-/// Part of an answer that is checked.
+/// Part of a response that is checked.
 #[derive(Deserialize)]
-struct Answer<'a> {
+struct Response<'a> {
     id: Option<u64>,
     method: Option<IgnoredAny>,
     #[serde(borrow)]
     result: Option<ToolResult<'a>>,
-    error: Option<Fault>,
+    error: Option<RpcError>,
 }
 
 #[derive(Deserialize)]
@@ -156,7 +156,7 @@ struct Content<'a> {
 }
 
 #[derive(Deserialize)]
-struct Fault {
+struct RpcError {
     code: i64,
 }
 
@@ -191,11 +191,11 @@ impl Refusal {
 
 impl Outcome {
     /// # Errors
-    /// The answer is not right.
+    /// The response is not right.
     pub(crate) fn right(self) -> Result<()> {
         match self {
             Outcome::Right => Ok(()),
-            Outcome::Wrong => bail!("wrong answer"),
+            Outcome::Wrong => bail!("wrong response"),
             Outcome::Refused(code) => bail!(Refusal(code)),
         }
     }

@@ -12,7 +12,7 @@ use serde::{Deserialize, Serialize};
 pub(crate) enum Transport {
     /// Streamable HTTP.
     Http,
-    /// One JSON message a line.
+    /// One JSON message per line.
     Tcp,
     /// One JSON message in each text message.
     WebSocket,

@@ -26,7 +26,7 @@ pub(crate) struct Wire {
     pub(crate) read: Vec<u8>,
 }
 
-/// Head of an answer by HTTP.
+/// Head of a response by HTTP.
 pub(crate) struct Head {
     pub(crate) status: u16,
     text: String,
@@ -97,11 +97,11 @@ impl Wire {
         std::mem::replace(&mut self.read, rest)
     }
 
-    /// The head of an answer, and its body, which is still to be read.
+    /// The head of a response, and its body, which is still to be read.
     pub(crate) async fn head(&mut self) -> Result<(Head, Body)> {
         let text = String::from_utf8_lossy(&self.until(b"\r\n\r\n").await?).into_owned();
         let status = text.split(' ').nth(1).and_then(|status| status.parse().ok());
-        let head = Head { status: status.context("the answer is not HTTP")?, text };
+        let head = Head { status: status.context("the response is not HTTP")?, text };
         let body = match head.field("transfer-encoding") {
             Some(_) => Body::Chunks,
             None => Body::Bytes(head.field("content-length").unwrap_or("0").parse()?),

@@ -24,13 +24,13 @@ use crate::target::Transport;
 const OPENING: usize = 256;
 /// Time for a server to let a client in.
 const OPENING_TIME: Duration = Duration::from_secs(30);
-/// Time after the last request for its answer.
+/// Time after the last request for its response.
 const PATIENCE: Duration = Duration::from_secs(10);
-/// Pause before a client that was lost or refused connects again.
-const PAUSE: Duration = Duration::from_millis(200);
+/// Backoff before a client that was lost or refused connects again.
+const BACKOFF: Duration = Duration::from_millis(200);
 /// The longest one, after several refusals.
-const PAUSE_MAX: Duration = Duration::from_secs(2);
-/// A request that leaves so late although its connection was free is late by the fault of this program.
+const BACKOFF_MAX: Duration = Duration::from_secs(2);
+/// A request that leaves so late although its connection was free is late by the error of this program.
 const LATE: Duration = Duration::from_millis(20);
 
 /// Events of one process that are not reported yet.
@@ -57,7 +57,7 @@ pub(crate) async fn work() -> Result<()> {
     let mut orders = BufReader::new(pipe::Receiver::from_owned_fd(input)?).lines();
     let plan: Plan = serde_json::from_str(&orders.next_line().await?.context("a plan is missing")?)?;
     let worker = Arc::new(Worker {
-        script: Arc::new(Script::new(plan.question.clone(), plan.targets.clone())),
+        script: Arc::new(Script::new(plan.workload.clone(), plan.targets.clone())),
         plan,
         tally: Mutex::default(),
         opening: Semaphore::new(OPENING),
@@ -104,7 +104,7 @@ pub(crate) async fn work() -> Result<()> {
     }
     worker.report(phase)?;
     worker.report(Phase::Over)?;
-    // The connections stay open while the last figures of the server are read.
+    // The connections stay open while the last metrics of the server are read.
     while !is_stopped && orders.next_line().await?.is_some() {}
     Ok(())
 }
@@ -133,12 +133,12 @@ impl Worker {
     ) -> mpsc::Receiver<()> {
         let (plan, (settling, settled)) = (&self.plan, mpsc::channel(1));
         let part = f64::from(plan.numbers.1 - plan.numbers.0) / f64::from(plan.connections);
-        let pause = plan.connects_per_s.map_or(0.0, |per_s| 1.0 / per_s / part);
-        let (mut at, pause) = (Instant::now(), Duration::from_secs_f64(pause));
+        let backoff = plan.connects_per_s.map_or(0.0, |per_s| 1.0 / per_s / part);
+        let (mut at, backoff) = (Instant::now(), Duration::from_secs_f64(backoff));
         for number in plan.numbers.0..plan.numbers.1 {
             if plan.targets[plan.target(number)].transport == transport {
                 clients.spawn(self.clone().live(number, at, settling.clone()));
-                at += pause;
+                at += backoff;
             }
         }
         settled
@@ -156,7 +156,7 @@ impl Worker {
                     if error.downcast_ref().is_some_and(Refusal::is_for_now)
                         && first.elapsed().as_secs() < self.plan.patience_s =>
                 {
-                    sleep(PAUSE).await;
+                    sleep(BACKOFF).await;
                 }
                 Err(error) => {
                     *self.tally.lock().tick.counts.given_up.entry(format!("{error:#}")).or_default() += 1;
@@ -165,7 +165,7 @@ impl Worker {
             }
         };
         drop(settling);
-        let (mut due, mut pause) = (None, PAUSE);
+        let (mut due, mut backoff) = (None, BACKOFF);
         loop {
             let Some(open) = &mut client else {
                 let start = *self.start.borrow();
@@ -173,14 +173,14 @@ impl Worker {
                 if !self.plan.reconnects || is_over {
                     return None;
                 }
-                sleep(pause).await;
-                pause = (2 * pause).min(PAUSE_MAX);
+                sleep(backoff).await;
+                backoff = (2 * backoff).min(BACKOFF_MAX);
                 target = self.next_target(target);
                 client = self.open(number, target).await.ok();
                 continue;
             };
             let Err(error) = self.converse(open, number, &mut due).await else { return client };
-            (client, pause) = (None, PAUSE);
+            (client, backoff) = (None, BACKOFF);
             let mut tally = self.tally.lock();
             tally.tick.open -= 1;
             *tally.tick.counts.lost.entry(format!("{error:#}")).or_default() += 1;
@@ -191,7 +191,7 @@ impl Worker {
     async fn open(&self, number: u32, target: usize) -> Result<Client> {
         let _turn = self.opening.acquire().await;
         let opened = timeout(OPENING_TIME, Client::open(self.script.clone(), target, number)).await;
-        let opened = opened.unwrap_or_else(|_| Err(anyhow!("no answer")));
+        let opened = opened.unwrap_or_else(|_| Err(anyhow!("no response")));
         let mut tally = self.tally.lock();
         match &opened {
             Ok(_) => {
@@ -243,12 +243,12 @@ impl Worker {
             }
             let sent = Instant::now();
             let is_late = interval.is_some() && sent - next.max(free) > LATE;
-            // A timer may be 2 ms late, which is not the server's fault; a late answer before is.
+            // A timer may be 2 ms late, which is not the server's error; a late response before is.
             let from = if free > next { next } else { sent };
             let outcome = tokio::select! {
                 biased;
-                answer = client.ask() => answer?,
-                () = &mut patience => bail!("no answer"),
+                response = client.send_request() => response?,
+                () = &mut patience => bail!("no response"),
             };
             free = Instant::now();
             let mut tally = self.tally.lock();
@@ -259,9 +259,9 @@ impl Worker {
                     tally.latency.get_or_insert_with(histogram).record(took)?;
                 }
                 Outcome::Wrong => {
-                    *tally.tick.counts.faults.entry("wrong answer".to_owned()).or_default() += 1
+                    *tally.tick.counts.errors.entry("wrong response".to_owned()).or_default() += 1
                 }
-                Outcome::Refused(code) => *tally.tick.counts.faults.entry(code).or_default() += 1,
+                Outcome::Refused(code) => *tally.tick.counts.errors.entry(code).or_default() += 1,
             }
             next = interval.map_or(free, |interval| next + interval);
         }

@@ -9,7 +9,7 @@ pub struct Form {
     pub limit: u32,
     /// Limits that the operator sets.
     pub limits: &'static [u32],
-    /// The part that nodes keep without a lease, in percent of their even share; with one node that is half
+    /// The share that nodes keep without a lease, in percent of their even share; with one node that is half
     /// of the limit.
     pub guaranteed_percent: u32,
     /// The operator also sets the lease to "never" and back.
@@ -26,11 +26,11 @@ pub struct Form {
     pub rejoins: u8,
     /// Requests of one node that may be under way at once.
     pub requests: usize,
-    /// Answers that may be on their way to a process.
-    pub answers: usize,
+    /// Responses that may be on their way to a process.
+    pub responses: usize,
     /// Proposals of leaders and operators that may be under way.
     pub proposals: usize,
-    /// There is a budget of messages too, and another node that takes parts of it and gives them back.
+    /// There is a budget of messages too, and another node that takes shares of it and gives them back.
     pub has_budget: bool,
     /// From every state, whether the limit is regained.
     pub is_healed: bool,
@@ -49,14 +49,14 @@ const ALL: Form = Form {
     has_wipes: false,
     rejoins: 0,
     requests: 2,
-    answers: 1,
+    responses: 1,
     proposals: 1,
     has_budget: false,
     is_healed: true,
 };
 
 /// One node with each thing that may go wrong, small enough for every change. A node's share is what it may
-/// serve, so this is where most laws break first.
+/// serve, so this is where most invariants break first.
 const SMALL: &[Form] = &[
     Form { name: "one node", requests: 1, ..ALL },
     Form { name: "one node that keeps all", guaranteed_percent: 200, limit: 1, ..ALL },

@@ -18,7 +18,7 @@ const ROUNDS: usize = 8;
 pub fn stuck(state: &State, form: &Form) -> Option<String> {
     let mut state = state.clone();
     match state.heal(form) {
-        Err(law) => Some(law),
+        Err(invariant) => Some(invariant),
         Ok(()) if state.is_whole(form) => None,
         Ok(()) => {
             let shares = state.ledger.shares();
@@ -36,7 +36,7 @@ impl State {
     fn all_live(&self, form: &Form) -> bool {
         let least = form.limit / u32::try_from(form.nodes).unwrap();
         let is_live = |node: NodeId| {
-            let mut processes = self.processes.iter().filter(|process| process.identity.node == node);
+            let mut processes = self.processes.iter().filter(|process| process.holder.node == node);
             processes.any(|process| {
                 self.is_member(process)
                     && process.lease.phase() == Phase::Live
@@ -49,10 +49,10 @@ impl State {
     fn heal(&mut self, form: &Form) -> Result<(), String> {
         self.net.clear();
         for process in &mut self.processes {
-            process.answers.clear();
+            process.responses.clear();
         }
         self.write(&Command::SetLease { lease_ms: Some(LEASE_MS), drift_ppm: 0, margin_ms: 0 })?;
-        self.write(&Command::SetLimit { tenant: None, connections: Some(form.limit) })?;
+        self.write(&Command::SetLimit { budget_name: None, connections: Some(form.limit) })?;
         for node in 1..=form.nodes {
             self.write(&Command::SetDraining { node, draining: false })?;
         }
@@ -103,9 +103,9 @@ impl State {
                 Phase::Ended => None,
             };
             let Some(request) = request else { return Ok(()) };
-            let answer = self.commit_request(now_ms, &request)?;
+            let response = self.commit_request(now_ms, &request)?;
             let process = &mut self.processes[at];
-            process.lease.answer(process.now_ms, request.id(), &answer);
+            process.lease.on_response(process.now_ms, request.id(), &response);
         }
         Ok(())
     }
@@ -133,11 +133,11 @@ impl State {
             let is_here = self
                 .processes
                 .iter()
-                .any(|process| process.identity.node == node && Some(process.identity.incarnation) == member);
+                .any(|process| process.holder.node == node && Some(process.holder.incarnation) == member);
             if is_here {
                 continue;
             }
-            self.processes.retain(|process| process.identity.node != node);
+            self.processes.retain(|process| process.holder.node != node);
             if let Some(incarnation) = member {
                 let incarnation = Some(incarnation);
                 self.write(&Command::RemoveMember { node, incarnation, dead: true, now: true })?;

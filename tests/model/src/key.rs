@@ -1,18 +1,18 @@
 //! One key for all states that go on alike.
 //!
-//! Indexes of the log, sessions, numbers of renewals, attempts and times only ever grow, and only their order
+//! Indexes of the log, leases, numbers of renewals, attempts and times only ever grow, and only their order
 //! and equality count, so that each stands in the key as its rank among those in the state that it may be
 //! compared with. Nodes that change places make no other state.
 
 use std::hash::{DefaultHasher, Hash, Hasher};
 
-use erlmcp_ledger::{BudgetPart, Command, Incarnation, Instance, NodeId, Reason, SessionId, Share};
-use erlmcp_quota::{Identity, PARTING_MS, Permit, Request, RequestId};
+use erlmcp_ledger::{BudgetShare, Command, Incarnation, Instance, LeaseId, NodeId, Reason, Share};
+use erlmcp_quota::{LeaseHolder, PARTING_MS, Permit, Request, RequestId};
 
 use crate::forms::Form;
 use crate::state::{BUDGET, Message, Process, State, end_ms};
 
-/// Ranks among the values of one node, one session or one process: nothing compares them with others. The
+/// Ranks among the values of one node, one lease or one process: nothing compares them with others. The
 /// default of a value stands for none and has rank 0.
 struct Within<K, T>(Vec<(K, T)>);
 
@@ -43,11 +43,11 @@ impl<K: Ord + Copy, T: Ord + Copy + Default> Within<K, T> {
 
 #[derive(Default)]
 struct Names {
-    sessions: Within<NodeId, SessionId>,
+    sessions: Within<NodeId, LeaseId>,
     renewed: Within<NodeId, u64>,
     instances: Within<NodeId, Instance>,
     incarnations: Within<NodeId, Incarnation>,
-    seqs: Within<SessionId, u32>,
+    seqs: Within<LeaseId, u32>,
     attempts: Within<Instance, u32>,
 }
 
@@ -58,11 +58,11 @@ impl Names {
             names.incarnations.add(*node, member.incarnation);
         }
         for (node, share) in state.ledger.shares() {
-            names.sessions.add(*node, share.session);
+            names.sessions.add(*node, share.lease_id);
             names.renewed.add(*node, share.renewed_at);
             names.instances.add(*node, share.instance);
             names.incarnations.add(*node, share.incarnation);
-            names.seqs.add(share.session, share.seq);
+            names.seqs.add(share.lease_id, share.seq);
             names.attempts.add(share.instance, share.attempt);
         }
         for process in &state.processes {
@@ -83,24 +83,24 @@ impl Names {
     fn id(&mut self, node: NodeId, instance: Instance, id: RequestId) {
         match id {
             RequestId::Open { attempt } => self.attempts.add(instance, attempt),
-            RequestId::Renew { session, seq } => {
-                self.sessions.add(node, session);
-                self.seqs.add(session, seq);
+            RequestId::Renew { lease_id, seq } => {
+                self.sessions.add(node, lease_id);
+                self.seqs.add(lease_id, seq);
             }
         }
     }
 
     fn process(&mut self, process: &Process) {
-        let Identity { node, incarnation, instance, .. } = process.identity;
+        let LeaseHolder { node, incarnation, instance, .. } = process.holder;
         let lease = &process.lease;
         self.instances.add(node, instance);
         self.incarnations.add(node, incarnation);
-        self.sessions.add(node, lease.session());
-        self.seqs.add(lease.session(), lease.seq());
+        self.sessions.add(node, lease.lease_id());
+        self.seqs.add(lease.lease_id(), lease.seq());
         self.attempts.add(instance, process.attempt);
-        for (id, answer) in &process.answers {
+        for (id, response) in &process.responses {
             self.id(node, instance, *id);
-            self.sessions.add(node, answer.as_ref().map_or(0, |grant| grant.session));
+            self.sessions.add(node, response.as_ref().map_or(0, |grant| grant.lease_id));
         }
         if let Some(sent) = lease.outstanding() {
             self.id(node, instance, sent.id);
@@ -117,8 +117,8 @@ impl Names {
                     self.incarnations.add(node, opening.incarnation);
                 }
             }
-            Message::Proposal(Command::Expire { node, session, renewed_at }) => {
-                self.sessions.add(*node, *session);
+            Message::Proposal(Command::Expire { node, lease_id, renewed_at }) => {
+                self.sessions.add(*node, *lease_id);
                 self.renewed.add(*node, *renewed_at);
             }
             Message::Proposal(Command::RemoveMember { node, incarnation: Some(incarnation), .. }) => {
@@ -185,10 +185,10 @@ fn lease(ms: Option<u32>) -> u8 {
     u8::from(ms.is_some())
 }
 
-/// The part of the budget, if there is one: what is held and kept.
-fn write_part(part: Option<&BudgetPart>, out: &mut Bytes) {
-    if let Some(BudgetPart { held, kept, .. }) = part {
-        let numbers = [held.rate, held.burst, kept.rate, kept.burst];
+/// The share of the budget, if there is one: what is held and kept.
+fn write_budget_share(budget_share: Option<&BudgetShare>, out: &mut Bytes) {
+    if let Some(BudgetShare { held, guaranteed, .. }) = budget_share {
+        let numbers = [held.rate, held.burst, guaranteed.rate, guaranteed.burst];
         out.extend(numbers.into_iter().flat_map(u32::to_le_bytes));
     }
 }
@@ -196,23 +196,23 @@ fn write_part(part: Option<&BudgetPart>, out: &mut Bytes) {
 fn write_id(names: &Names, node: NodeId, instance: Instance, id: RequestId, out: &mut Bytes) {
     match id {
         RequestId::Open { attempt } => out.extend([1, names.attempts.of(instance, attempt)]),
-        RequestId::Renew { session, seq } => {
-            out.extend([2, names.sessions.of(node, session), names.seqs.of(session, seq)]);
+        RequestId::Renew { lease_id, seq } => {
+            out.extend([2, names.sessions.of(node, lease_id), names.seqs.of(lease_id, seq)]);
         }
     }
 }
 
 fn write_process(state: &State, names: &Names, process: &Process, out: &mut Bytes) {
     let (it, times) = (&process.lease, Times::of(state, process));
-    let Identity { node, incarnation, instance, .. } = process.identity;
+    let LeaseHolder { node, incarnation, instance, .. } = process.holder;
     out.extend([
         names.instances.of(node, instance),
         names.incarnations.of(node, incarnation),
         it.phase() as u8,
-        names.sessions.of(node, it.session()),
-        names.seqs.of(it.session(), it.seq()),
+        names.sessions.of(node, it.lease_id()),
+        names.seqs.of(it.lease_id(), it.seq()),
         small(it.cap()),
-        small(it.kept()),
+        small(it.guaranteed()),
         small(it.on_disk()),
         option(it.saving()),
         small(it.in_use()),
@@ -230,7 +230,7 @@ fn write_process(state: &State, names: &Names, process: &Process, out: &mut Byte
         write_id(names, node, instance, sent.id, out);
         out.extend(times.sent(sent.sent_ms));
     }
-    write_part(it.budgets().part(BUDGET).as_ref(), out);
+    write_budget_share(it.budgets().budget_share(BUDGET).as_ref(), out);
     out.push(250);
     // The last two turns are served differently, all before them alike.
     let age = |permit: &Permit| u8::try_from((it.turn() - permit.turn()).min(2)).unwrap();
@@ -238,34 +238,34 @@ fn write_process(state: &State, names: &Names, process: &Process, out: &mut Byte
     permits.sort_unstable();
     out.append(&mut permits);
     out.push(251);
-    let answers = process.answers.iter().map(|(id, answer)| {
+    let responses = process.responses.iter().map(|(id, response)| {
         let mut out = Bytes::with_capacity(32);
         write_id(names, node, instance, *id, &mut out);
-        match answer {
+        match response {
             Ok(grant) => {
                 out.extend([
-                    names.sessions.of(node, grant.session),
+                    names.sessions.of(node, grant.lease_id),
                     small(grant.share.connections),
-                    small(grant.kept),
+                    small(grant.guaranteed),
                     option(grant.target),
                     lease(grant.lease_ms),
                 ]);
-                write_part(grant.budgets.get(BUDGET), &mut out);
+                write_budget_share(grant.budgets.get(BUDGET), &mut out);
             }
-            Err(Reason::StaleSession { .. }) => out.push(200),
+            Err(Reason::StaleLease { .. }) => out.push(200),
             Err(Reason::NotAMember { .. } | Reason::OtherIncarnation { .. }) => out.push(201),
             Err(_) => out.push(202),
         }
         out
     });
-    write_sorted(answers.collect(), out);
+    write_sorted(responses.collect(), out);
 }
 
-fn write_sorted(mut parts: Vec<Bytes>, out: &mut Bytes) {
-    parts.sort_unstable();
-    for part in &parts {
-        out.push(small(u32::try_from(part.len()).unwrap()));
-        out.extend(part);
+fn write_sorted(mut budget_shares: Vec<Bytes>, out: &mut Bytes) {
+    budget_shares.sort_unstable();
+    for budget_share in &budget_shares {
+        out.push(small(u32::try_from(budget_share.len()).unwrap()));
+        out.extend(budget_share);
     }
     out.push(252);
 }
@@ -282,28 +282,28 @@ fn write_message(state: &State, names: &Names, node: NodeId, message: &Message) 
     let mut out = Bytes::with_capacity(32);
     match message {
         Message::Request(instance, sent_ms, request) if node_of(request) == node => {
-            let sender = state.processes.iter().find(|process| process.identity.instance == *instance);
+            let sender = state.processes.iter().find(|process| process.holder.instance == *instance);
             out.push(names.instances.of(node, *instance));
             out.extend(sender.map_or([254, 254], |it| Times::of(state, it).sent(*sent_ms)));
             write_id(names, node, *instance, request.id(), &mut out);
             match request {
                 Request::Open(opening) => out.extend([
-                    small(opening.kept.map_or(0, |kept| kept.connections)),
+                    small(opening.guaranteed.map_or(0, |guaranteed| guaranteed.connections)),
                     names.incarnations.of(node, opening.incarnation),
                 ]),
                 Request::Renew(renewal) => {
                     out.extend([
                         small(renewal.held.connections),
-                        small(renewal.kept.map_or(0, |kept| kept.connections)),
+                        small(renewal.guaranteed.map_or(0, |guaranteed| guaranteed.connections)),
                         small(renewal.want.connections),
                         lease(renewal.lease_ms),
                     ]);
-                    write_part(renewal.budgets.get(BUDGET), &mut out);
+                    write_budget_share(renewal.budgets.get(BUDGET), &mut out);
                 }
             }
         }
-        Message::Proposal(Command::Expire { node: of, session, renewed_at }) if *of == node => {
-            out.extend([210, names.sessions.of(node, *session), names.renewed.of(node, *renewed_at)]);
+        Message::Proposal(Command::Expire { node: of, lease_id, renewed_at }) if *of == node => {
+            out.extend([210, names.sessions.of(node, *lease_id), names.renewed.of(node, *renewed_at)]);
         }
         Message::Proposal(Command::RemoveMember { node: of, incarnation, now, .. }) if *of == node => {
             let incarnation = incarnation.map_or(0, |it| names.incarnations.of(node, it));
@@ -316,13 +316,13 @@ fn write_message(state: &State, names: &Names, node: NodeId, message: &Message) 
 
 fn write_share(state: &State, names: &Names, node: NodeId, share: &Share, out: &mut Bytes) {
     out.extend([
-        names.sessions.of(node, share.session),
+        names.sessions.of(node, share.lease_id),
         names.incarnations.of(node, share.incarnation),
         names.instances.of(node, share.instance),
         names.attempts.of(share.instance, share.attempt),
-        names.seqs.of(share.session, share.seq),
+        names.seqs.of(share.lease_id, share.seq),
         small(share.granted.connections),
-        small(share.kept),
+        small(share.guaranteed),
         u8::from(share.away),
         if state.is_alone() { 0 } else { small(share.want.connections) },
         names.renewed.of(node, share.renewed_at),
@@ -330,10 +330,10 @@ fn write_share(state: &State, names: &Names, node: NodeId, share: &Share, out: &
         option(share.target),
         u8::from(share.orphan),
     ]);
-    write_part(share.budgets.get(BUDGET), out);
-    // The part of the silent node depends on what this node asks for.
-    out.extend(share.budgets.get(BUDGET).map(|part| u8::from(part.want > 0)));
-    let process = state.processes.iter().find(|process| process.identity.instance == share.instance);
+    write_budget_share(share.budgets.get(BUDGET), out);
+    // The share of the silent node depends on what this node asks for.
+    out.extend(share.budgets.get(BUDGET).map(|budget_share| u8::from(budget_share.want > 0)));
+    let process = state.processes.iter().find(|process| process.holder.instance == share.instance);
     if let (Some(process), Some(sent)) = (process, state.sent.get(&node)) {
         out.extend(Times::of(state, process).sent(sent.ms));
     }
@@ -350,7 +350,7 @@ fn write_node(state: &State, names: &Names, node: NodeId) -> Bytes {
         write_share(state, names, node, share, &mut out);
     }
     out.push(254);
-    for process in state.processes.iter().filter(|process| process.identity.node == node) {
+    for process in state.processes.iter().filter(|process| process.holder.node == node) {
         write_process(state, names, process, &mut out);
     }
     let messages = state.net.iter().filter_map(|message| write_message(state, names, node, message));
@@ -364,8 +364,8 @@ pub fn key(state: &State, form: &Form) -> u128 {
     let limits = state.ledger.limits();
     let mut out = Bytes::with_capacity(512);
     out.extend([small(limits.connections), lease(limits.lease_ms), state.rejoins]);
-    let silent = state.silent_part();
-    write_part(Some(&silent), &mut out);
+    let silent = state.silent_budget_share();
+    write_budget_share(Some(&silent), &mut out);
     out.push(u8::from(silent.want > 0));
     write_sorted((1..=form.nodes).map(|node| write_node(state, &names, node)).collect(), &mut out);
     let half = |seed: u8| {

@@ -1,9 +1,9 @@
 //! Exhaustive search of the quota protocol: the real ledger and the real lease in every state that they can
 //! reach.
 //!
-//! Commands and answers are lost, doubled and reordered, processes crash, members are drained, removed and
+//! Commands and responses are lost, doubled and reordered, processes crash, members are drained, removed and
 //! join anew, limit and lease are set, and any replica may propose to expire any share at any time that the
-//! leader's wait allows. In every state the laws are asked, and whether the limit can be regained.
+//! leader's wait allows. In every state the invariants are asked, and whether the limit can be regained.
 
 #![allow(unreachable_pub, reason = "one program in several files")]
 #![allow(clippy::print_stdout, clippy::print_stderr, reason = "it prints what it finds")]

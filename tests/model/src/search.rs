@@ -1,4 +1,4 @@
-//! Breadth-first search of all states, with the shortest way to the first that breaks a law.
+//! Breadth-first search of all states, with the shortest way to the first that breaks an invariant.
 
 use std::collections::HashSet;
 use std::panic::{AssertUnwindSafe, catch_unwind};
@@ -28,7 +28,7 @@ pub struct Found {
 /// Origin of a state: the state before it, and the number of the step.
 type Origin = (u32, u16);
 
-/// A new state: its key, where it came from, and a law that it breaks.
+/// A new state: its key, where it came from, and an invariant that it breaks.
 struct Next {
     key: u128,
     origin: Origin,

@@ -8,10 +8,10 @@
 use std::collections::BTreeMap;
 
 use erlmcp_ledger::{
-    Budget, BudgetPart, Command, Grant, Incarnation, Instance, Kept, Ledger, Limits, MemberClaim, NodeId,
-    Opening, Reason, SessionId,
+    Budget, BudgetShare, Command, Grant, Guarantee, Incarnation, Instance, LeaseId, Ledger, Limits,
+    MemberClaim, NodeId, Opening, Reason,
 };
-use erlmcp_quota::{Identity, Lease, Outlook, PARTING_MS, Permit, Request, RequestId};
+use erlmcp_quota::{Lease, LeaseHolder, Outlook, PARTING_MS, Permit, Request, RequestId};
 
 use crate::forms::Form;
 
@@ -33,7 +33,7 @@ pub const CEILING: u32 = 1_000;
 /// A process of a node.
 #[derive(Debug)]
 pub struct Process {
-    pub identity: Identity,
+    pub holder: LeaseHolder,
     pub lease: Lease,
     pub permits: Vec<Permit>,
     pub now_ms: u64,
@@ -42,8 +42,8 @@ pub struct Process {
     /// Attempts at opening so far.
     pub attempt: u32,
     pub is_draining: bool,
-    /// Answers on their way to it.
-    pub answers: Vec<(RequestId, Result<Grant, Reason>)>,
+    /// Responses on their way to it.
+    pub responses: Vec<(RequestId, Result<Grant, Reason>)>,
 }
 
 impl Clone for Process {
@@ -51,23 +51,23 @@ impl Clone for Process {
         Self {
             lease: self.lease.clone(),
             permits: self.permits.iter().map(Permit::twin).collect(),
-            answers: self.answers.clone(),
+            responses: self.responses.clone(),
             ..*self
         }
     }
 }
 
 impl Process {
-    pub fn new(identity: Identity, disk: u32) -> Self {
+    pub fn new(holder: LeaseHolder, disk: u32) -> Self {
         Self {
-            identity,
-            lease: Lease::new(identity, disk),
+            holder,
+            lease: Lease::new(holder, disk),
             permits: Vec::new(),
             now_ms: STEP_MS,
             disk,
             attempt: 0,
             is_draining: false,
-            answers: Vec::new(),
+            responses: Vec::new(),
         }
     }
 
@@ -101,7 +101,7 @@ pub enum Message {
 /// When the last request that renewed a share was sent, on its sender's clock.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Sent {
-    pub session: SessionId,
+    pub lease_id: LeaseId,
     pub ms: u64,
 }
 
@@ -166,14 +166,14 @@ impl State {
         state.apply(&found);
         if form.has_budget {
             let budget = Some(Budget { messages_per_second: 1_000, burst: 100, per_s: 1 });
-            state.apply(&Command::SetBudget { tenant: BUDGET.parse().ok(), budget });
+            state.apply(&Command::SetBudget { budget_name: BUDGET.parse().ok(), budget });
             let opening = Opening {
                 node: SILENT,
                 incarnation: Incarnation::new(SILENT.into()),
                 instance: Instance::new(0),
                 attempt: 1,
-                previous_session: None,
-                kept: Some(Kept { start: 1, connections: 0 }),
+                previous_lease_id: None,
+                guaranteed: Some(Guarantee { start: 1, connections: 0 }),
                 ceiling: 0,
                 nodes_expected: 1,
             };
@@ -192,21 +192,21 @@ impl State {
         self.instances += 1;
         let instance = Instance::new(self.instances);
         let start = u64::try_from(self.instances).unwrap();
-        let identity = Identity { node, incarnation, instance, start, nodes_expected: 1 };
-        let mut process = Process::new(identity, disk);
-        let budgets = Outlook::of(&self.ledger, &identity).budgets;
+        let holder = LeaseHolder { node, incarnation, instance, start, nodes_expected: 1 };
+        let mut process = Process::new(holder, disk);
+        let budgets = Outlook::of(&self.ledger, &holder).budgets;
         process.lease.budgets_mut().follow(process.now_ms, budgets);
         self.processes.push(process);
-        self.processes.sort_by_key(|process| (process.identity.node, process.identity.instance));
+        self.processes.sort_by_key(|process| (process.holder.node, process.holder.instance));
     }
 
-    /// The part of the budget that the silent node has by the ledger.
-    pub fn silent_part(&self) -> BudgetPart {
+    /// The share of the budget that the silent node has by the ledger.
+    pub fn silent_budget_share(&self) -> BudgetShare {
         let share = self.ledger.shares().get(&SILENT);
         share.and_then(|share| share.budgets.get(BUDGET)).copied().unwrap_or_default()
     }
 
-    /// Commits and applies a command; the laws of the step are the caller's to ask.
+    /// Commits and applies a command; the invariants of the step are the caller's to ask.
     pub fn apply(&mut self, command: &Command) -> erlmcp_ledger::Receipt {
         self.index += 1;
         self.ledger.apply(self.index, command).0
@@ -220,8 +220,8 @@ impl State {
 
     /// Whether the process is of the member on record.
     pub fn is_member(&self, process: &Process) -> bool {
-        let member = self.ledger.members().get(&process.identity.node);
-        member.is_some_and(|member| member.incarnation == process.identity.incarnation)
+        let member = self.ledger.members().get(&process.holder.node);
+        member.is_some_and(|member| member.incarnation == process.holder.incarnation)
     }
 
     /// Lets a little time pass before the process `at` sends something: less than to the end of any lease
@@ -237,7 +237,7 @@ impl State {
 
     /// Send times of a process's requests that may still count.
     pub fn times(&self, process: &Process) -> Vec<u64> {
-        let Identity { node, instance, .. } = process.identity;
+        let LeaseHolder { node, instance, .. } = process.holder;
         let of_net = self.net.iter().filter_map(|message| match message {
             Message::Request(from, sent_ms, _) if *from == instance => Some(*sent_ms),
             _ => None,

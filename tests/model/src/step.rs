@@ -3,14 +3,15 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use erlmcp_ledger::{
-    Amount, BudgetPart, Command, Kept, NodeId, Portion, Receipt, Renewal, Tenant, WHOLE, laws,
+    Amount, BudgetName, BudgetShare, Command, Fraction, Guarantee, NodeId, Receipt, Renewal, WHOLE,
+    invariants,
 };
 use erlmcp_quota::{Notes, PARTING_MS, Permit, Phase, Request, due};
 
 use crate::forms::Form;
 use crate::state::{BUDGET, CEILING, LEASE_MS, Message, SILENT, Sent, State, claim};
 
-/// One thing that may happen; processes, messages and answers by their places in the state.
+/// One thing that may happen; processes, messages and responses by their indexes in the state.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Step {
     /// A process sends an opening, in place of another message of its node if that is lost.
@@ -37,11 +38,11 @@ pub enum Step {
     Crash { at: usize, disk: u32 },
     /// It ends and does not start again.
     End(usize),
-    /// A message is committed, and may arrive again; its answer is under way, in place of another if that
+    /// A message is committed, and may arrive again; its response is under way, in place of another if that
     /// is lost, or lost itself if there is no room.
     Commit { at: usize, over: Option<usize> },
-    /// An answer arrives, and may arrive again.
-    Answer(usize, usize),
+    /// A response arrives, and may arrive again.
+    Response(usize, usize),
     /// Somebody's timer for the share of this node ends.
     Propose { node: NodeId, over: Option<usize> },
     /// The operator sets the limit.
@@ -56,7 +57,7 @@ pub enum Step {
     Remove { node: NodeId, over: Option<usize> },
     /// A removed id joins with a new directory.
     Join(NodeId),
-    /// Clients of the silent node ask for this part of the budget, and it renews.
+    /// Clients of the silent node ask for this share of the budget, and it renews.
     Silent(u32),
 }
 
@@ -72,10 +73,10 @@ pub fn steps(state: &State, form: &Form) -> Vec<Step> {
     for (at, message) in state.net.iter().enumerate() {
         steps.push(Step::Commit { at, over: None });
         if let Message::Request(instance, ..) = message {
-            let process = state.processes.iter().find(|it| it.identity.instance == *instance);
-            let answers = process.map_or(0, |process| process.answers.len());
-            if answers == form.answers {
-                steps.extend((0..answers).map(|over| Step::Commit { at, over: Some(over) }));
+            let process = state.processes.iter().find(|it| it.holder.instance == *instance);
+            let responses = process.map_or(0, |process| process.responses.len());
+            if responses == form.responses {
+                steps.extend((0..responses).map(|over| Step::Commit { at, over: Some(over) }));
             }
         }
     }
@@ -88,7 +89,7 @@ pub fn steps(state: &State, form: &Form) -> Vec<Step> {
     steps
 }
 
-/// Places for another request of `node`, or for a proposal: a new one if there is room, else those of others.
+/// Slots for another request of `node`, or for a proposal: a new one if there is room, else those of others.
 fn places(state: &State, node: Option<NodeId>, most: usize) -> Vec<Option<usize>> {
     let node_of = |message: &Message| match message {
         Message::Request(_, _, Request::Open(opening)) => Some(opening.node),
@@ -103,7 +104,7 @@ fn places(state: &State, node: Option<NodeId>, most: usize) -> Vec<Option<usize>
 fn of_process(state: &State, form: &Form, at: usize, steps: &mut Vec<Step>) {
     let process = &state.processes[at];
     let (lease, now_ms) = (&process.lease, process.now_ms);
-    let places = places(state, Some(process.identity.node), form.requests);
+    let places = places(state, Some(process.holder.node), form.requests);
     match lease.phase() {
         Phase::Closed => steps.extend(places.into_iter().map(|over| Step::Open { at, over })),
         Phase::Live => {
@@ -117,7 +118,7 @@ fn of_process(state: &State, form: &Form, at: usize, steps: &mut Vec<Step>) {
     }
     match lease.saving() {
         Some(_) => steps.push(Step::Saved(at)),
-        None if lease.on_disk() != lease.kept() => steps.push(Step::Save(at)),
+        None if lease.on_disk() != lease.guaranteed() => steps.push(Step::Save(at)),
         None => {}
     }
     if lease.is_open(now_ms) {
@@ -137,8 +138,8 @@ fn of_process(state: &State, form: &Form, at: usize, steps: &mut Vec<Step>) {
     if lease.leaving() > 0 && now_ms < lease.parting_ms() {
         steps.push(Step::Parted(at));
     }
-    for number in 0..process.answers.len() {
-        steps.push(Step::Answer(at, number));
+    for number in 0..process.responses.len() {
+        steps.push(Step::Response(at, number));
     }
     if form.has_crashes && state.is_member(process) {
         let lost = Some(0).filter(|_| form.has_wipes);
@@ -206,12 +207,12 @@ fn put<T>(all: &mut Vec<T>, one: T, over: Option<usize>) {
 }
 
 impl State {
-    /// Does `step`; an error is a law that it broke.
+    /// Does `step`; an error is an invariant that it broke.
     pub fn step(&mut self, step: Step, form: &Form) -> Result<(), String> {
         match step {
             Step::Commit { at, over } => return self.commit(at, over, form),
             Step::Limit(limit) => {
-                return self.write(&Command::SetLimit { tenant: None, connections: Some(limit) });
+                return self.write(&Command::SetLimit { budget_name: None, connections: Some(limit) });
             }
             Step::Lease(lease_ms) => {
                 return self.write(&Command::SetLease { lease_ms, drift_ppm: 0, margin_ms: 0 });
@@ -231,7 +232,7 @@ impl State {
             Step::Propose { node, over } => self.propose(node, over),
             Step::Remove { node, over } => {
                 let incarnation = self.ledger.members().get(&node).map(|member| member.incarnation);
-                let now = !self.processes.iter().any(|process| process.identity.node == node);
+                let now = !self.processes.iter().any(|process| process.holder.node == node);
                 self.put(
                     Message::Proposal(Command::RemoveMember { node, incarnation, dead: true, now }),
                     over,
@@ -255,8 +256,8 @@ impl State {
             Step::Renew { at, keep, want, over } => {
                 self.pass(at);
                 let process = &mut self.processes[at];
-                let part = if keep == 0 { 0 } else { WHOLE };
-                process.lease.budgets_mut().set_wish(BUDGET, Portion::of(part), part);
+                let budget_share = if keep == 0 { 0 } else { WHOLE };
+                process.lease.budgets_mut().set_wish(BUDGET, Fraction::of(budget_share), budget_share);
                 if let Some(renewal) = process.lease.renew(process.now_ms, keep, want, CEILING, true) {
                     self.send(at, Request::Renew(renewal), over);
                 }
@@ -289,14 +290,14 @@ impl State {
                 let process = &mut self.processes[at];
                 process.now_ms = process.lease.parting_ms();
             }
-            Step::Answer(at, number) => {
+            Step::Response(at, number) => {
                 let process = &mut self.processes[at];
-                let (id, answer) = process.answers[number].clone();
-                process.lease.answer(process.now_ms, id, &answer);
+                let (id, response) = process.responses[number].clone();
+                process.lease.on_response(process.now_ms, id, &response);
             }
             Step::Crash { at, disk } => {
-                let identity = self.processes.remove(at).identity;
-                self.start(identity.node, identity.incarnation, disk);
+                let holder = self.processes.remove(at).holder;
+                self.start(holder.node, holder.incarnation, disk);
             }
             Step::End(at) => drop(self.processes.remove(at)),
             _ => unreachable!("{step:?} is not of a process"),
@@ -304,20 +305,20 @@ impl State {
     }
 
     fn renew_silent(&mut self, want: u32) -> Result<(), String> {
-        let name: Tenant = BUDGET.parse().unwrap();
+        let name: BudgetName = BUDGET.parse().unwrap();
         let division = self.ledger.division(&name, SILENT).unwrap();
-        let held = self.silent_part().held.with(division.part(want), u32::min);
+        let held = self.silent_budget_share().held.with(division.budget_share(want), u32::min);
         let share = &self.ledger.shares()[&SILENT];
         let none = Amount::default();
         let renewal = Renewal {
             node: SILENT,
-            session: share.session,
+            lease_id: share.lease_id,
             seq: share.seq + 1,
             held: none,
-            kept: Some(Kept { start: 1, connections: 0 }),
+            guaranteed: Some(Guarantee { start: 1, connections: 0 }),
             in_use: none,
             want: none,
-            budgets: BTreeMap::from([(name, BudgetPart { held, want, ..BudgetPart::default() })]),
+            budgets: BTreeMap::from([(name, BudgetShare { held, want, ..BudgetShare::default() })]),
             ceiling: 0,
             lease_ms: None,
         };
@@ -326,15 +327,15 @@ impl State {
 
     pub fn view(&mut self, at: usize) {
         let process = &self.processes[at];
-        let member = self.ledger.members().get(&process.identity.node);
-        let member = member.filter(|member| member.incarnation == process.identity.incarnation);
-        let share = self.ledger.shares().get(&process.identity.node);
+        let member = self.ledger.members().get(&process.holder.node);
+        let member = member.filter(|member| member.incarnation == process.holder.incarnation);
+        let share = self.ledger.shares().get(&process.holder.node);
         let share = share.filter(|share| member.is_some() && !share.orphan);
-        let target = share.map(|share| (share.session, share.target));
+        let target = share.map(|share| (share.lease_id, share.target));
         let draining = member.is_some_and(|member| member.draining);
         let process = &mut self.processes[at];
-        if let Some((session, target)) = target {
-            process.lease.set_target(session, target);
+        if let Some((lease_id, target)) = target {
+            process.lease.set_target(lease_id, target);
         }
         process.is_draining = draining;
         process.lease.set_draining(draining);
@@ -345,7 +346,7 @@ impl State {
 
     fn send(&mut self, at: usize, request: Request, over: Option<usize>) {
         let process = &self.processes[at];
-        self.put(Message::Request(process.identity.instance, process.now_ms, request), over);
+        self.put(Message::Request(process.holder.instance, process.now_ms, request), over);
     }
 
     fn put(&mut self, message: Message, over: Option<usize>) {
@@ -361,9 +362,9 @@ impl State {
         let found = waits.into_iter().find_map(|ms| Some((ms, proposed(self, ms).remove(&node)?)));
         let Some((wait_ms, command)) = found else { return };
         let share = &self.ledger.shares()[&node];
-        let (session, instance) = (share.session, share.instance);
-        let sent = self.sent.get(&node).filter(|sent| sent.session == session).map_or(0, |sent| sent.ms);
-        let process = self.processes.iter_mut().find(|process| process.identity.instance == instance);
+        let (lease_id, instance) = (share.lease_id, share.instance);
+        let sent = self.sent.get(&node).filter(|sent| sent.lease_id == lease_id).map_or(0, |sent| sent.ms);
+        let process = self.processes.iter_mut().find(|process| process.holder.instance == instance);
         if let Some(process) = process {
             process.now_ms = process.now_ms.max(sent.saturating_add(wait_ms));
         }
@@ -378,10 +379,10 @@ impl State {
     fn applied(&mut self, command: &Command) -> Result<Receipt, String> {
         let before = self.ledger.clone();
         let receipt = self.apply(command);
-        if let Some(law) = laws::broken(&self.ledger) {
-            return Err(format!("I1: {law}"));
+        if let Some(invariant) = invariants::broken(&self.ledger) {
+            return Err(format!("I1: {invariant}"));
         }
-        if !laws::step_is_lawful(&before, command, &receipt, &self.ledger) {
+        if !invariants::step_is_lawful(&before, command, &receipt, &self.ledger) {
             return Err(format!("I1, I5: unlawful step by {command:?}: {receipt:?}"));
         }
         Ok(receipt)
@@ -391,20 +392,20 @@ impl State {
         match self.net[at].clone() {
             Message::Proposal(command) => self.write(&command),
             Message::Request(instance, sent_ms, request) => {
-                let answer = self.commit_request(sent_ms, &request)?;
-                let place = self.processes.iter().position(|it| it.identity.instance == instance);
+                let response = self.commit_request(sent_ms, &request)?;
+                let place = self.processes.iter().position(|it| it.holder.instance == instance);
                 let Some(process) = place.map(|place| &mut self.processes[place]) else { return Ok(()) };
-                let answer = (request.id(), answer);
-                let has_room = over.is_some() || process.answers.len() < form.answers;
-                if has_room && !process.answers.contains(&answer) {
-                    put(&mut process.answers, answer, over);
+                let response = (request.id(), response);
+                let has_room = over.is_some() || process.responses.len() < form.responses;
+                if has_room && !process.responses.contains(&response) {
+                    put(&mut process.responses, response, over);
                 }
                 Ok(())
             }
         }
     }
 
-    /// Commits a request; the answer to it.
+    /// Commits a request; the response to it.
     pub fn commit_request(
         &mut self,
         sent_ms: u64,
@@ -417,46 +418,50 @@ impl State {
         let receipt = self.applied(&command)?;
         let share = self.ledger.shares().get(&node).filter(|share| share.renewed_at == self.index);
         if let Some(share) = share {
-            let before = self.sent.get(&node).filter(|sent| sent.session == share.session);
+            let before = self.sent.get(&node).filter(|sent| sent.lease_id == share.lease_id);
             let ms = before.map_or(sent_ms, |sent| sent.ms.max(sent_ms));
-            self.sent.insert(node, Sent { session: share.session, ms });
+            self.sent.insert(node, Sent { lease_id: share.lease_id, ms });
         }
         Ok(match receipt {
             Receipt::Granted(grant) => Ok(grant),
-            Receipt::Renewed(mut answers) => answers.remove(0),
+            Receipt::Renewed(mut responses) => responses.remove(0),
             Receipt::Refused(reason) => Err(reason),
             Receipt::Done => unreachable!("a request is answered"),
         })
     }
 
-    /// The first law that is broken in this state.
+    /// The first invariant that is broken in this state.
     pub fn broken(&self) -> Option<String> {
         let mut served = 0;
         for process in &self.processes {
             let lease = &process.lease;
             let open = process.served();
             served += open as u64;
-            let node = process.identity.node;
+            let node = process.holder.node;
             if lease.target().is_some_and(|target| lease.cap() > target.max(lease.in_use())) {
                 return Some(format!("node {node} may admit beyond its target {:?}", lease.target()));
             }
             let share = self.ledger.shares().get(&node);
-            let share = share.filter(|share| share.incarnation == process.identity.incarnation);
-            let kept = share.map_or(0, |share| share.kept);
-            if lease.kept().max(lease.on_disk()).max(process.disk) > kept {
-                return Some(format!("I2: node {node} keeps more than the {kept} in the ledger: {lease:?}"));
+            let share = share.filter(|share| share.incarnation == process.holder.incarnation);
+            let guaranteed = share.map_or(0, |share| share.guaranteed);
+            if lease.guaranteed().max(lease.on_disk()).max(process.disk) > guaranteed {
+                return Some(format!(
+                    "I2: node {node} keeps more than the {guaranteed} in the ledger: {lease:?}"
+                ));
             }
             let has_lease = lease.deadline_ms().is_some_and(|end_ms| process.now_ms < end_ms);
             let known = share.and_then(|share| share.budgets.get(BUDGET)).copied().unwrap_or_default();
-            let part = lease.budgets().part(BUDGET).unwrap_or_default();
-            let is_within = |own: Portion, known: Portion| own.with(known, u32::min) == own;
-            if !is_within(part.kept, known.kept) || has_lease && !is_within(part.held, known.held) {
+            let budget_share = lease.budgets().budget_share(BUDGET).unwrap_or_default();
+            let is_within = |own: Fraction, known: Fraction| own.with(known, u32::min) == own;
+            if !is_within(budget_share.guaranteed, known.guaranteed)
+                || has_lease && !is_within(budget_share.held, known.held)
+            {
                 return Some(format!(
-                    "I9: node {node} has {part:?} of the budget, and by the ledger {known:?}"
+                    "I9: node {node} has {budget_share:?} of the budget, and by the ledger {known:?}"
                 ));
             }
-            let share = share.filter(|share| has_lease && share.session == lease.session());
-            let granted = share.map_or(kept, |share| share.granted.connections);
+            let share = share.filter(|share| has_lease && share.lease_id == lease.lease_id());
+            let granted = share.map_or(guaranteed, |share| share.granted.connections);
             if has_lease && lease.cap() > granted || open as u64 > u64::from(granted) && lease.leaving() == 0
             {
                 let cap = lease.cap();

@@ -1,7 +1,7 @@
 //! One request that may need input from the client.
 //!
-//! The question travels as the revision requires: as a request during the call (legacy), as a result that the
-//! client answers with a retry (modern), or as an input of the task.
+//! The input request travels as the revision requires: as a request during the call (legacy), as a result
+//! that the client responds with a retry (modern), or as an input of the task.
 
 use std::sync::Arc;
 
@@ -19,7 +19,7 @@ use serde_json::{Map, Value, json};
 
 /// Reason for which a call ends without a result.
 pub(crate) enum Stop {
-    /// The client has to answer questions first.
+    /// The client has to respond to input requests first.
     Input(InputRequiredResult),
     Error(ErrorData),
 }
@@ -41,8 +41,8 @@ pub(crate) fn read<T: DeserializeOwned>(value: impl Serialize) -> Result<T, Erro
 pub(crate) struct Call {
     pub(crate) context: RequestContext<RoleServer>,
     states: Arc<RequestStateCodec>,
-    /// Answers of this round and the earlier ones, by the key of their question.
-    answers: Map<String, Value>,
+    /// Responses of this round and the earlier ones, by the key of their input request.
+    responses: Map<String, Value>,
     /// Whether the client sent the state of an earlier round.
     pub(crate) has_state: bool,
     task: Option<TaskContext>,
@@ -56,14 +56,15 @@ impl Call {
         state: Option<String>,
     ) -> Result<Call, ErrorData> {
         let has_state = state.is_some();
-        let mut answers = match state {
+        let mut replies = match state {
             Some(state) => states
                 .open_json(&state)
                 .map_err(|error| ErrorData::invalid_params(format!("requestState: {error}"), None))?,
             None => Map::new(),
         };
-        answers.extend(responses.unwrap_or_default().into_iter().filter(|(_, answer)| answer.is_object()));
-        Ok(Call { context, states: states.clone(), answers, has_state, task: None })
+        replies
+            .extend(responses.unwrap_or_default().into_iter().filter(|(_, response)| response.is_object()));
+        Ok(Call { context, states: states.clone(), responses: replies, has_state, task: None })
     }
 
     /// The call, continued as `task`.
@@ -76,13 +77,13 @@ impl Call {
         self.context.protocol_version().is_some_and(|version| !version.has_initialize())
     }
 
-    /// The client's answer to one question.
+    /// The client's response to one input request.
     pub(crate) async fn ask(&self, key: &str, question: Value) -> Result<Value, Stop> {
-        let mut answers = self.ask_all([(key, question)]).await?;
-        Ok(answers.remove(0))
+        let mut responses = self.ask_all([(key, question)]).await?;
+        Ok(responses.remove(0))
     }
 
-    /// The client's answers to `questions`, in their order.
+    /// The client's responses to `input_requests`, in their order.
     pub(crate) async fn ask_all<const N: usize>(
         &self,
         questions: [(&str, Value); N],
@@ -90,30 +91,31 @@ impl Call {
         if self.task.is_none() && self.is_modern() {
             let open: Map<String, Value> = questions
                 .iter()
-                .filter(|(key, _)| !self.answers.contains_key(*key))
+                .filter(|(key, _)| !self.responses.contains_key(*key))
                 .map(|(key, question)| ((*key).to_owned(), question.clone()))
                 .collect();
             if !open.is_empty() {
                 return Err(self.input_required(open)?);
             }
         }
-        try_join_all(questions.into_iter().map(|(key, question)| self.answer(key, question))).await
+        try_join_all(questions.into_iter().map(|(key, question)| self.respond(key, question))).await
     }
 
-    async fn answer(&self, key: &str, question: Value) -> Result<Value, Stop> {
-        if let Some(answer) = self.answers.get(key) {
-            return Ok(answer.clone());
+    async fn respond(&self, key: &str, question: Value) -> Result<Value, Stop> {
+        if let Some(response) = self.responses.get(key) {
+            return Ok(response.clone());
         }
         match &self.task {
             Some(task) => match task.request_input(key, read::<InputRequest>(question)?).await {
-                Ok(answer) => Ok(answer),
+                Ok(response) => Ok(response),
                 Err(TaskExit::Error(error)) => Err(error.into()),
                 Err(TaskExit::Cancelled) => Err(ErrorData::internal_error("cancelled", None).into()),
             },
             None => {
-                let answer = self.context.peer.send_request(read::<ServerRequest>(question)?).await;
-                let answer = answer.map_err(|error| ErrorData::internal_error(error.to_string(), None))?;
-                Ok(read(answer)?)
+                let response = self.context.peer.send_request(read::<ServerRequest>(question)?).await;
+                let response =
+                    response.map_err(|error| ErrorData::internal_error(error.to_string(), None))?;
+                Ok(read(response)?)
             }
         }
     }
@@ -130,7 +132,7 @@ impl Call {
                 return Err(ErrorData::missing_required_client_capability(needed));
             }
         }
-        let state = self.states.seal_json(&self.answers);
+        let state = self.states.seal_json(&self.responses);
         let state = state.map_err(|error| ErrorData::internal_error(error.to_string(), None))?;
         Ok(Stop::Input(InputRequiredResult::new(Some(read(open)?), Some(state))))
     }

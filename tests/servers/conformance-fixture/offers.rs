@@ -161,8 +161,8 @@ pub(crate) async fn prompt(name: &str, arguments: &Value, call: &Call) -> Result
         ],
         "test_input_required_result_prompt" => {
             let question = form("Which context?", json!({ "context": { "type": "string" } }));
-            let answer = call.ask("user_context", question).await?;
-            vec![text(&format!("Use this context: {}", answer["content"]["context"]))]
+            let response = call.ask("user_context", question).await?;
+            vec![text(&format!("Use this context: {}", response["content"]["context"]))]
         }
         _ => return Err(ErrorData::invalid_params(format!("unknown prompt {name:?}"), None).into()),
     };
@@ -170,7 +170,7 @@ pub(crate) async fn prompt(name: &str, arguments: &Value, call: &Call) -> Result
     Ok(json!({ "messages": contents.into_iter().map(message).collect::<Vec<Value>>() }))
 }
 
-/// A question to the user, as a form with `properties`.
+/// An input request to the user, as a form with `properties`.
 pub(crate) fn form(message: &str, properties: Value) -> Value {
     let schema = json!({ "type": "object", "properties": properties });
     let params = json!({ "mode": "form", "message": message, "requestedSchema": schema });

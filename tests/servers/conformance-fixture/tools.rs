@@ -11,7 +11,7 @@ use super::call::{Call, Stop, read};
 use super::offers::{PNG, WAV, change_lists, form};
 use super::{Change, Fixture};
 
-/// Pause between two messages of one call; the suite expects about 50 ms.
+/// Backoff between two messages of one call; the suite expects about 50 ms.
 const STEP: Duration = Duration::from_millis(50);
 /// Duration of a job.
 const JOB: Duration = Duration::from_millis(300);
@@ -38,7 +38,7 @@ pub(crate) async fn call(
         return Ok(run(fixture, name, &arguments, &call).await?.into());
     }
     if name == "test_tool_with_task" {
-        // The suite expects this question before the task starts. The task then has the answer.
+        // The suite expects this input request before the task starts. The task then has the response.
         user_name(&call).await?;
     }
     let (fixture_of_task, name) = (fixture.clone(), name.to_owned());
@@ -51,7 +51,7 @@ pub(crate) async fn call(
             };
             ended.map_err(|stop| match stop {
                 Stop::Error(error) => TaskExit::Error(error),
-                Stop::Input(_) => unreachable!("a task receives answers as its inputs"),
+                Stop::Input(_) => unreachable!("a task receives responses as its inputs"),
             })
         })
     });
@@ -137,8 +137,8 @@ async fn run(fixture: &Fixture, name: &str, arguments: &Value, call: &Call) -> R
     Ok(read(json!({ "content": content }))?)
 }
 
-fn failed(why: &str) -> Result<CallToolResult, Stop> {
-    Ok(read(json!({ "content": [text(why)], "isError": true }))?)
+fn failed(reason: &str) -> Result<CallToolResult, Stop> {
+    Ok(read(json!({ "content": [text(reason)], "isError": true }))?)
 }
 
 fn sample(prompt: &str) -> Value {
@@ -155,25 +155,25 @@ fn name_form() -> Value {
 }
 
 async fn user_name(call: &Call) -> Result<String, Stop> {
-    let answer = call.ask("user_name", name_form()).await?;
-    Ok(answer["content"]["name"].as_str().unwrap_or("stranger").to_owned())
+    let response = call.ask("user_name", name_form()).await?;
+    Ok(response["content"]["name"].as_str().unwrap_or("stranger").to_owned())
 }
 
-/// The text that a tool returns after its questions to the client.
+/// The text that a tool returns after its input requests to the client.
 async fn with_input(name: &str, arguments: &Value, call: &Call) -> Result<String, Stop> {
     let argument = |name: &str| arguments[name].as_str().unwrap_or_default();
     let confirm = json!({ "confirm": { "type": "boolean" } });
-    let said = |what: &str, answer: &Value| {
+    let said = |what: &str, response: &Value| {
         format!(
             "{what}: action={}, content={}",
-            answer["action"].as_str().unwrap_or_default(),
-            answer["content"]
+            response["action"].as_str().unwrap_or_default(),
+            response["content"]
         )
     };
     Ok(match name {
         "test_sampling" | "test_missing_capability" | "test_input_required_result_sampling" => {
-            let answer = call.ask("capital_question", sample(argument("prompt"))).await?;
-            format!("LLM response: {}", answer["content"]["text"].as_str().unwrap_or_default())
+            let response = call.ask("capital_question", sample(argument("prompt"))).await?;
+            format!("LLM response: {}", response["content"]["text"].as_str().unwrap_or_default())
         }
         "test_elicitation" => {
             let question = form(argument("message"), json!({ "response": { "type": "string" } }));
@@ -207,7 +207,7 @@ async fn with_input(name: &str, arguments: &Value, call: &Call) -> Result<String
             let color = call.ask("step2", color).await?;
             format!("{} likes {}", name["content"]["name"], color["content"]["color"])
         }
-        // Sends only questions for which the client declared the capability.
+        // Sends only input requests for which the client declared the capability.
         "test_input_required_result_capabilities" => {
             if call.client_has("elicitation") {
                 return user_name(call).await;

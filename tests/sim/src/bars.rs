@@ -54,7 +54,7 @@ const CASES: [Case; 8] = [
 ];
 
 /// Results of a case.
-struct Figures {
+struct MetricValues {
     /// Open when it must be met.
     soon: f64,
     /// Open on average from then on.
@@ -74,7 +74,7 @@ fn plan(case: &Case) -> Plan {
     plan.nodes_expected = 4;
     plan.ceiling = case.limit;
     plan.limits = Limits { connections: case.limit, ..Limits::default() };
-    // 100,000 connections a second at each node.
+    // 100,000 connections per second at each node.
     plan.connects_per_tick = 2_000;
     plan.faults = vec![(BEGIN, Fault::Wanted(demands, case.churn))];
     plan.end_us = END;
@@ -84,7 +84,7 @@ fn plan(case: &Case) -> Plan {
     plan
 }
 
-fn measure(case: &Case) -> Figures {
+fn measure(case: &Case) -> MetricValues {
     let mut world = World::new(1, plan(case), false);
     let possible = f64::from(case.wanted.min(case.limit));
     world.run_until(BEGIN + case.within_us);
@@ -98,7 +98,7 @@ fn measure(case: &Case) -> Figures {
     let commits = &world.checks.commits_by_second;
     let mean = |seconds: &[u64]| seconds.iter().sum::<u64>() as f64 / seconds.len() as f64;
     let begin = usize::try_from(BEGIN / SECOND).unwrap();
-    Figures {
+    MetricValues {
         soon,
         mean: sum / count,
         busiest: commits[begin..].windows(10).map(mean).fold(0.0, f64::max),
@@ -107,12 +107,12 @@ fn measure(case: &Case) -> Figures {
     }
 }
 
-/// Prints each case with its figures; whether all are as they must be.
+/// Prints each case with its metrics; whether all are as they must be.
 pub fn all_are_met() -> bool {
     let mut are_met = true;
     println!("  open soon  on average   commits/s busiest 10 s  last 30 s   case");
     for case in &CASES {
-        let Figures { soon, mean, busiest, steady, violation } = measure(case);
+        let MetricValues { soon, mean, busiest, steady, violation } = measure(case);
         let least = case.least as f64 / 1_000.0;
         let is_met = soon >= least && mean >= least && busiest < COMMITS_MAX && violation.is_none();
         println!(

@@ -1,12 +1,13 @@
-//! Laws that hold at every instant, situations that a campaign must have reached, and the use of the limit.
+//! Invariants that hold at every instant, situations that a campaign must have reached, and the use of the
+//! limit.
 //!
-//! The laws are those of docs/quota.md. What the ledger keeps is asked of every entry; what is true of the
-//! whole cluster at once is asked after every step, by someone who sees all clocks.
+//! The invariants are those of docs/quota.md. What the ledger keeps is asked of every entry; what is true of
+//! the whole cluster at once is asked after every step, by someone who sees all clocks.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
-use erlmcp_ledger::{Change, Command, Ledger, Reason, Receipt, Share, WHOLE, laws};
+use erlmcp_ledger::{Change, Command, Ledger, Reason, Receipt, Share, WHOLE, invariants};
 use erlmcp_quota::Request;
 
 use crate::faults::{BUDGET, BUDGET_NAME};
@@ -119,7 +120,7 @@ impl Use {
 /// Findings of a run.
 #[derive(Debug, Default)]
 pub struct Checks {
-    /// The first law that was broken, in words.
+    /// The first invariant that was broken, in words.
     pub violation: Option<String>,
     /// Situations that were reached.
     pub situations: Situations,
@@ -136,8 +137,8 @@ pub struct Checks {
 }
 
 impl Checks {
-    fn fail(&mut self, law: &str, what: &str) {
-        self.violation.get_or_insert_with(|| format!("{law}: {what}"));
+    fn fail(&mut self, invariant: &str, what: &str) {
+        self.violation.get_or_insert_with(|| format!("{invariant}: {what}"));
     }
 
     /// Counts an entry.
@@ -161,7 +162,7 @@ impl Checks {
         }
     }
 
-    /// Laws of one entry.
+    /// Invariants of one entry.
     pub fn step(
         &mut self,
         before: &Ledger,
@@ -171,10 +172,10 @@ impl Checks {
         after: &Ledger,
         is_thorough: bool,
     ) {
-        if let Some(law) = laws::broken(after) {
-            self.fail("I1", &format!("{law} after {command:?}"));
+        if let Some(invariant) = invariants::broken(after) {
+            self.fail("I1", &format!("{invariant} after {command:?}"));
         }
-        if !laws::step_is_lawful(before, command, receipt, after) {
+        if !invariants::step_is_lawful(before, command, receipt, after) {
             self.fail("I1, I5", &format!("unlawful step by {command:?}: {receipt:?}"));
         }
         if is_thorough || self.commits.is_multiple_of(WHOLE_EVERY) {
@@ -183,19 +184,19 @@ impl Checks {
             if !again.is_ok_and(|again| again == *after) {
                 self.fail("I6", "a snapshot reads as another state");
             }
-            if !laws::changes_tell_the_step(before, changes, after) {
+            if !invariants::changes_tell_the_step(before, changes, after) {
                 self.fail("I6", &format!("the changes of {command:?} do not tell its step"));
             }
         }
     }
 
-    /// Law of a request: an opening reports all that is open.
+    /// Invariant of a request: an opening reports all that is open.
     pub fn send(&mut self, process: &Process, request: &Request) {
         let open = process.permits.len() + process.closing.len();
         let Request::Open(opening) = request else { return };
-        let kept = opening.kept.map_or(0, |kept| kept.connections);
-        if open > usize::try_from(kept).unwrap() {
-            let what = format!("node {} reports {kept} connections with {open} open", process.node);
+        let guaranteed = opening.guaranteed.map_or(0, |guaranteed| guaranteed.connections);
+        if open > usize::try_from(guaranteed).unwrap() {
+            let what = format!("node {} reports {guaranteed} connections with {open} open", process.node);
             self.fail("I4", &what);
         }
     }
@@ -204,16 +205,16 @@ impl Checks {
     pub fn observe(&mut self, before: &Ledger, command: &Command, receipt: &Receipt, after: &Ledger) {
         let seen = &mut self.situations;
         match (command, receipt) {
-            (Command::Expire { session, .. }, Receipt::Done) => {
-                self.expired.insert(*session);
+            (Command::Expire { lease_id, .. }, Receipt::Done) => {
+                self.expired.insert(*lease_id);
             }
             (Command::Expire { .. }, Receipt::Refused(Reason::Renewed { .. })) => {
                 seen.renewal_beat_expiry += 1
             }
-            (Command::Renew { renewals }, Receipt::Renewed(answers)) => {
-                for (renewal, answer) in renewals.iter().zip(answers) {
-                    let is_stale = matches!(answer, Err(Reason::StaleSession { .. }));
-                    if is_stale && self.expired.contains(&renewal.session) {
+            (Command::Renew { renewals }, Receipt::Renewed(responses)) => {
+                for (renewal, response) in renewals.iter().zip(responses) {
+                    let is_stale = matches!(response, Err(Reason::StaleLease { .. }));
+                    if is_stale && self.expired.contains(&renewal.lease_id) {
                         seen.expiry_beat_renewal += 1;
                     }
                 }
@@ -229,7 +230,7 @@ impl Checks {
             _ => {}
         }
         let rates = after.shares().values().filter_map(|share| share.budgets.get(BUDGET_NAME));
-        if rates.map(|part| part.held.rate).max() > Some(WHOLE / 10 * 9) {
+        if rates.map(|budget_share| budget_share.held.rate).max() > Some(WHOLE / 10 * 9) {
             seen.one_node_holds_the_budget += 1;
         }
         let limit = after.limits().connections;
@@ -240,7 +241,7 @@ impl Checks {
 }
 
 impl World {
-    /// Laws of the whole cluster at this instant.
+    /// Invariants of the whole cluster at this instant.
     pub(crate) fn check_sums(&mut self) {
         let ledger = Arc::clone(self.truth());
         let mut served = 0;
@@ -252,35 +253,41 @@ impl World {
             }
             let is_own = |share: &&Share| share.incarnation == process.incarnation;
             let share = ledger.shares().get(&process.node).filter(is_own);
-            let kept = share.map_or(0, |share| share.kept);
-            if process.is_up && lease.kept().max(lease.on_disk()).max(process.disk) > kept {
-                let what =
-                    format!("node {} keeps more than the {kept} of the ledger: {lease:?}", process.node);
+            let guaranteed = share.map_or(0, |share| share.guaranteed);
+            if process.is_up && lease.guaranteed().max(lease.on_disk()).max(process.disk) > guaranteed {
+                let what = format!(
+                    "node {} keeps more than the {guaranteed} of the ledger: {lease:?}",
+                    process.node
+                );
                 self.checks.fail("I2", &what);
             }
             let known = share.and_then(|share| share.budgets.get(BUDGET_NAME)).copied().unwrap_or_default();
-            let part = lease.budgets().part(BUDGET_NAME).unwrap_or_default();
-            if part.kept.with(known.kept, u32::min) != part.kept {
-                let what =
-                    format!("node {} keeps {part:?} of a budget, by the ledger {known:?}", process.node);
+            let budget_share = lease.budgets().budget_share(BUDGET_NAME).unwrap_or_default();
+            if budget_share.guaranteed.with(known.guaranteed, u32::min) != budget_share.guaranteed {
+                let what = format!(
+                    "node {} keeps {budget_share:?} of a budget, by the ledger {known:?}",
+                    process.node
+                );
                 self.checks.fail("I9", &what);
             }
             if lease.deadline_ms().is_none_or(|end_ms| now_ms >= end_ms) {
                 continue;
             }
-            if part.held.with(known.held, u32::min) != part.held {
-                let what =
-                    format!("node {} holds {part:?} of a budget, by the ledger {known:?}", process.node);
+            if budget_share.held.with(known.held, u32::min) != budget_share.held {
+                let what = format!(
+                    "node {} holds {budget_share:?} of a budget, by the ledger {known:?}",
+                    process.node
+                );
                 self.checks.fail("I9", &what);
             }
-            let share = share.filter(|share| share.session == lease.session());
+            let share = share.filter(|share| share.lease_id == lease.lease_id());
             let granted = share.map_or(0, |share| share.granted.connections);
             if lease.cap() > granted {
                 let what = format!(
-                    "node {} may admit {} in session {} and was granted {granted}",
+                    "node {} may admit {} in lease {} and was granted {granted}",
                     process.node,
                     lease.cap(),
-                    lease.session()
+                    lease.lease_id()
                 );
                 self.checks.fail("I2, I4", &what);
             }
@@ -299,7 +306,7 @@ impl World {
         }
     }
 
-    /// Laws of the end, when all has been well for longer than a share takes to expire.
+    /// Invariants of the end, when all has been well for longer than a share takes to expire.
     pub(crate) fn final_checks(&mut self) {
         if self.checks.violation.is_some() || self.plan.faults.is_empty() {
             return;
@@ -329,7 +336,7 @@ impl World {
                 .fail("I7", &format!("{used} connections are open in the last 5 s, {possible} could be"));
         }
         if let Some((node, open, wants, fair)) = starving {
-            let what = format!("node {node} has {open}, wants {wants}, and its part is {fair}");
+            let what = format!("node {node} has {open}, wants {wants}, and its share is {fair}");
             self.checks.fail("I8", &what);
         }
     }
@@ -351,8 +358,8 @@ impl World {
         }
         let limit = u64::from(ledger.limits().connections);
         let running = self.processes.iter().filter(|process| process.is_running());
-        let is_lost = |session| !running.clone().any(|it| it.agent.lease().session() == session);
-        let shares = ledger.shares().values().filter(|share| is_lost(share.session));
+        let is_lost = |lease_id| !running.clone().any(|it| it.agent.lease().lease_id() == lease_id);
+        let shares = ledger.shares().values().filter(|share| is_lost(share.lease_id));
         let lost: u64 = shares.map(|share| u64::from(share.granted.connections)).sum();
         let possible = wanted.min(limit);
         let used = used.min(possible);

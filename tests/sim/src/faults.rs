@@ -4,7 +4,7 @@
 
 use std::sync::Arc;
 
-use erlmcp_ledger::{Budget, Command, Incarnation, Limits, MemberClaim, Tenant};
+use erlmcp_ledger::{Budget, BudgetName, Command, Incarnation, Limits, MemberClaim};
 use erlmcp_quota::Event;
 
 use crate::chance::Chance;
@@ -50,7 +50,7 @@ pub enum Fault {
     Limit(u32),
     /// The lease is set.
     Lease(Option<u32>),
-    /// The lease is made short, and the answers by which one process would hear of it are lost; then it is
+    /// The lease is made short, and the responses by which one process would hear of it are lost; then it is
     /// cut off.
     Shorten {
         /// How long.
@@ -109,7 +109,7 @@ pub struct Plan {
     pub faults: Vec<(u64, Fault)>,
     /// End of the run.
     pub end_us: u64,
-    /// Every entry is checked against all laws, not some.
+    /// Every entry is checked against all invariants, not some.
     pub is_thorough: bool,
     /// No message is lost, late or doubled, and no disk is slow.
     pub is_calm: bool,
@@ -217,8 +217,8 @@ impl Plan {
             budget: Budget::default(),
         };
         let join = |node| Command::PutMember { node, claim: claim(node, node.into()), returning: false };
-        let tenant: Option<Tenant> = BUDGET_NAME.parse().ok();
-        let budget = self.has_budget.then_some(Command::SetBudget { tenant, budget: Some(BUDGET) });
+        let budget_name: Option<BudgetName> = BUDGET_NAME.parse().ok();
+        let budget = self.has_budget.then_some(Command::SetBudget { budget_name, budget: Some(BUDGET) });
         std::iter::once(found).chain((2..=self.nodes).map(join)).chain(budget).collect()
     }
 
@@ -232,8 +232,11 @@ impl Plan {
 
     fn demand(&self, chance: &mut Chance) -> (u32, u64) {
         let limit = self.limits.connections;
-        let part = limit / u32::try_from(self.nodes).unwrap();
-        (chance.pick(&[0, 3, part / 2, part, part * 2, limit, limit * 2]), chance.pick(&[0, 20, 300, 1_000]))
+        let budget_share = limit / u32::try_from(self.nodes).unwrap();
+        (
+            chance.pick(&[0, 3, budget_share / 2, budget_share, budget_share * 2, limit, limit * 2]),
+            chance.pick(&[0, 20, 300, 1_000]),
+        )
     }
 }
 
@@ -255,7 +258,8 @@ impl World {
         match (&fault, any) {
             (Fault::LeaderChange, _) => self.depose(),
             (Fault::Limit(connections), _) => {
-                let command = Command::SetLimit { tenant: None, connections: Some((*connections).max(4)) };
+                let command =
+                    Command::SetLimit { budget_name: None, connections: Some((*connections).max(4)) };
                 self.after(0, Step::Operator(self.now_us, vec![command]));
             }
             (Fault::Lease(lease_ms), _) => self.set_lease(*lease_ms),
@@ -373,8 +377,8 @@ impl World {
     pub(crate) fn kill(&mut self, at: usize) {
         self.processes[at].is_up = false;
         // What was being written may be on the disk.
-        if let Some(kept) = self.processes[at].agent.lease().saving().filter(|_| self.chance.is(500)) {
-            self.processes[at].disk = kept;
+        if let Some(guaranteed) = self.processes[at].agent.lease().saving().filter(|_| self.chance.is(500)) {
+            self.processes[at].disk = guaranteed;
         }
         self.processes[at].permits.clear();
         self.processes[at].closing.clear();

@@ -28,12 +28,12 @@ use world::World;
 const HELP: &str = "\
 Simulates the quota protocol: the real ledger and the real agent under faults.
 
-usage: quota-sim [--seeds FIRST..END] [--twice] [--laws-only]    a campaign; 0..200 unless told
+usage: quota-sim [--seeds FIRST..END] [--twice] [--invariants-only]    a campaign; 0..200 unless told
        quota-sim --seed N [--trace]     one run; --trace prints all that happens
        quota-sim --use                  how much of the limit is used, and how many commits that takes
 
   --twice            runs each seed twice and compares the traces byte by byte
-  --laws-only        asks for no situation, and stops at the first violation
+  --invariants-only        asks for no situation, and stops at the first violation
 
 Protocols that must fail:
   --drift-ppm N      clocks deviate by up to N parts per million (10000 are allowed for)
@@ -51,7 +51,7 @@ struct Words {
     is_one: bool,
     has_trace: bool,
     is_twice: bool,
-    is_laws_only: bool,
+    is_invariants_only: bool,
     has_local_renewals: bool,
     drift_ppm: i64,
 }
@@ -72,7 +72,7 @@ fn read(words: &[String]) -> Option<Words> {
             "--drift-ppm" => read.drift_ppm = words.next()?.parse().ok().filter(|ppm| *ppm > 0)?,
             "--trace" => read.has_trace = true,
             "--twice" => read.is_twice = true,
-            "--laws-only" => read.is_laws_only = true,
+            "--invariants-only" => read.is_invariants_only = true,
             "--local-renewals" => read.has_local_renewals = true,
             _ => return None,
         }
@@ -90,7 +90,7 @@ struct Sums {
     violations: Vec<(u64, String)>,
 }
 
-/// Runs a seed. What the code itself asserts is a law too.
+/// Runs a seed. What the code itself asserts is an invariant too.
 fn run(seed: u64, words: &Words, has_trace: bool) -> World {
     let mut plan = Plan::of(seed, words.drift_ppm);
     plan.has_local_renewals = words.has_local_renewals;
@@ -133,7 +133,7 @@ fn campaign(words: &Words) -> Sums {
                             println!("  again: quota-sim --seed {seed} --trace");
                         }
                         sums.violations.push((seed, violation));
-                        if words.is_laws_only {
+                        if words.is_invariants_only {
                             next.store(words.end, Ordering::Relaxed);
                         }
                     }
@@ -175,7 +175,7 @@ fn main() -> ExitCode {
         "in use, of the limit or of the demand if that is less: {well:.1} % once all is well; {failing:.1} % \
          while things fail,\n{failing_unleased:.1} % of what is not leased to nodes that cannot serve"
     );
-    if !words.is_one && !words.is_twice && !words.is_laws_only {
+    if !words.is_one && !words.is_twice && !words.is_invariants_only {
         for (name, count) in sums.situations.rows() {
             println!("{count:>9}  {name}");
             is_well &= count > 0;

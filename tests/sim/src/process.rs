@@ -4,7 +4,7 @@
 //! serving.
 
 use erlmcp_ledger::{Incarnation, Instance, Ledger};
-use erlmcp_quota::{Agent, Event, Identity, Notes, Permit, Settings};
+use erlmcp_quota::{Agent, Event, LeaseHolder, Notes, Permit, Settings};
 
 use crate::chance::Chance;
 
@@ -75,7 +75,7 @@ pub struct Process {
     pub is_paused: bool,
     /// Cut off from everyone.
     pub is_cut: bool,
-    /// No answer reaches it.
+    /// No response reaches it.
     pub is_deaf: bool,
     /// It led when it was cut off.
     pub leads_alone: bool,
@@ -98,7 +98,7 @@ pub struct Process {
     /// Connections that end by themselves, in parts per thousand and second.
     pub churn: u64,
     /// Its name in the protocol.
-    pub identity: Identity,
+    pub holder: LeaseHolder,
 }
 
 /// Facts that a process starts with.
@@ -120,14 +120,14 @@ pub struct Start {
 impl Process {
     /// Starts, with the ledger as it was applied.
     pub fn start(start: &Start, clock: Clock, now_us: u64, applied: usize, ledger: &Ledger) -> Self {
-        let identity = Identity {
+        let holder = LeaseHolder {
             node: start.node,
             incarnation: start.incarnation,
             instance: Instance::new(u128::from(start.instance)),
             start: start.instance,
             nodes_expected: start.nodes_expected,
         };
-        let settings = Settings { identity, kept: start.disk, ceiling: start.ceiling };
+        let settings = Settings { holder, guaranteed: start.disk, ceiling: start.ceiling };
         Self {
             node: start.node,
             incarnation: start.incarnation,
@@ -152,7 +152,7 @@ impl Process {
             churn: 0,
             missing: 0,
             open_at_end: 0,
-            identity,
+            holder,
         }
     }
 

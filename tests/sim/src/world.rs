@@ -40,8 +40,8 @@ pub enum Step {
     Tick(usize),
     /// A request reaches the leader.
     Request(usize, Request),
-    /// An answer reaches a process.
-    Answer(usize, Event),
+    /// A response reaches a process.
+    Response(usize, Event),
     /// The leader writes what it collected.
     Flush,
     /// The leader looks for shares to end.
@@ -170,7 +170,7 @@ impl World {
             let lease = process.agent.lease();
             let _ = writeln!(
                 lines,
-                "process {at} node {} up {} paused {} cut {} stopping {}: {:?} session {} cap {} in use {}, \
+                "process {at} node {} up {} paused {} cut {} stopping {}: {:?} lease {} cap {} in use {}, \
                  wanted {}, target {:?}, {:?}",
                 process.node,
                 process.is_up,
@@ -178,7 +178,7 @@ impl World {
                 process.is_cut,
                 process.is_stopping,
                 lease.phase(),
-                lease.session(),
+                lease.lease_id(),
                 lease.cap(),
                 lease.in_use(),
                 process.demand,
@@ -248,8 +248,8 @@ impl World {
         match step {
             Step::Tick(at) => self.tick(at),
             Step::Request(from, request) => self.request(from, request),
-            Step::Answer(at, _) if self.processes[at].is_deaf => {}
-            Step::Answer(at, event) => self.mail(at, Mail::Agent(event)),
+            Step::Response(at, _) if self.processes[at].is_deaf => {}
+            Step::Response(at, event) => self.mail(at, Mail::Agent(event)),
             Step::Flush => self.flush(),
             Step::Expiry(term) => self.expiry(term),
             Step::Commit(command, waiting) => self.commit(&command, &waiting),
@@ -259,9 +259,9 @@ impl World {
                     self.mail(at, Mail::Applied(newest));
                 }
             }
-            Step::Saved(at, kept) => {
+            Step::Saved(at, guaranteed) => {
                 if self.processes[at].is_up {
-                    self.processes[at].disk = kept;
+                    self.processes[at].disk = guaranteed;
                     self.mail(at, Mail::Agent(Event::Saved));
                 }
             }
@@ -299,7 +299,7 @@ impl World {
                     process.notes.follow(ledger, now_ms);
                 }
                 process.applied = index;
-                let outlook = Outlook::of(ledger, &process.identity);
+                let outlook = Outlook::of(ledger, &process.holder);
                 process.agent.handle(now_ms, Event::View(outlook), &mut actions);
             }
             Mail::Applied(_) => {}
@@ -316,7 +316,8 @@ impl World {
         let has_lease = process.agent.lease().deadline_ms().is_some();
         if std::mem::replace(&mut process.has_lease, has_lease) && !has_lease && process.is_cut {
             self.checks.situations.lease_ran_out_in_a_partition += 1;
-            self.checks.situations.served_without_the_group += u64::from(process.agent.lease().kept() > 0);
+            self.checks.situations.served_without_the_group +=
+                u64::from(process.agent.lease().guaranteed() > 0);
         }
         let turn = process.agent.lease().turn();
         if std::mem::replace(&mut process.turn, turn) == turn {
@@ -338,11 +339,11 @@ impl World {
         for action in actions {
             match action {
                 Action::Send(request) => self.send(at, request),
-                Action::Save(kept) => {
+                Action::Save(guaranteed) => {
                     let is_slow = !self.plan.is_calm && self.chance.is(50);
                     let us = if is_slow { self.chance.range(20_000, 3_000_000) } else { 500 };
                     let us = us + self.chance.range(0, 20_000);
-                    self.after(us, Step::Saved(at, kept));
+                    self.after(us, Step::Saved(at, guaranteed));
                 }
                 Action::GivenBack => {
                     if self.processes[at].is_stopping {
@@ -368,7 +369,7 @@ impl World {
             return;
         }
         let mut deliveries = self.deliveries();
-        // An opening that comes when another process or a later attempt has a session, or none has.
+        // An opening that comes when another process or a later attempt has a lease, or none has.
         let is_faulty = !self.plan.is_calm && self.now_us < self.healed_us();
         if is_faulty && matches!(request, Request::Open(_)) && self.chance.is(300) {
             deliveries.push(self.chance.range(1_000_000, 30_000_000));
@@ -386,11 +387,18 @@ impl World {
         else {
             return;
         };
-        let Renewal { session, seq, held: share, kept, lease_ms, .. } = *renewal;
-        let kept = kept.map_or(0, |kept| kept.connections);
-        let answer =
-            Ok(Grant { session, seq, share, kept, budgets: renewal.budgets.clone(), target: None, lease_ms });
-        self.after(1_000, Step::Answer(at, Event::Answer(request.id(), answer)));
+        let Renewal { lease_id, seq, held: share, guaranteed, lease_ms, .. } = *renewal;
+        let guaranteed = guaranteed.map_or(0, |guaranteed| guaranteed.connections);
+        let response = Ok(Grant {
+            lease_id,
+            seq,
+            share,
+            guaranteed,
+            budgets: renewal.budgets.clone(),
+            target: None,
+            lease_ms,
+        });
+        self.after(1_000, Step::Response(at, Event::Response(request.id(), response)));
     }
 
     /// Delays of the copies of a message that arrive.
@@ -443,7 +451,7 @@ impl World {
                 rest.push((renewal, from));
                 continue;
             }
-            let id = RequestId::Renew { session: renewal.session, seq: renewal.seq };
+            let id = RequestId::Renew { lease_id: renewal.lease_id, seq: renewal.seq };
             renewals.push(renewal);
             waiting.push((from, id));
         }
@@ -493,16 +501,16 @@ impl World {
                 self.after(us, Step::Apply(at));
             }
         }
-        let answers: Vec<_> = match receipt {
-            Receipt::Renewed(answers) => answers,
+        let responses: Vec<_> = match receipt {
+            Receipt::Renewed(responses) => responses,
             Receipt::Granted(grant) => vec![Ok(grant)],
             Receipt::Refused(reason) => vec![Err(reason)],
             Receipt::Done => Vec::new(),
         };
-        for (answer, (to, id)) in answers.into_iter().zip(waiting) {
+        for (response, (to, id)) in responses.into_iter().zip(waiting) {
             if !self.processes[*to].is_cut {
                 for us in self.deliveries() {
-                    self.after(us, Step::Answer(*to, Event::Answer(*id, answer.clone())));
+                    self.after(us, Step::Response(*to, Event::Response(*id, response.clone())));
                 }
             }
         }
@@ -652,7 +660,7 @@ impl World {
         }
     }
 
-    /// Messages of the clients of one process: two a second for each connection that is wanted there.
+    /// Messages of the clients of one process: two per second for each connection that is wanted there.
     fn messages(&mut self, at: usize) {
         if !self.plan.has_budget || self.processes[at].is_stopping {
             return;

@@ -39,13 +39,13 @@ impl Speaker {
     }
 
     pub async fn obey(&mut self, order: Value) -> Value {
-        let answered = async {
+        let responded = async {
             self.0.get_mut().write_all(format!("{order}\n").as_bytes()).await.unwrap();
             let mut line = String::new();
             self.0.read_line(&mut line).await.unwrap();
             serde_json::from_str(&line).unwrap_or_else(|_| panic!("the child failed at {order}"))
         };
-        tokio::time::timeout(SOON, answered).await.unwrap_or_else(|_| panic!("not obeyed: {order}"))
+        tokio::time::timeout(SOON, responded).await.unwrap_or_else(|_| panic!("not obeyed: {order}"))
     }
 }
 
@@ -87,7 +87,7 @@ impl Person {
         assert!(found.is_ok(), "{} never heard {tag}", self.name);
     }
 
-    /// Starts a request; questions on its way, or in its result, are answered in this client's name.
+    /// Starts a request; server requests on its way, or in its result, are answered in this client's name.
     pub fn start(
         &self,
         router: &Arc<Router>,
@@ -114,20 +114,20 @@ impl Person {
                         let Outbound::Message(bytes) = frame else { continue };
                         let message: Value = serde_json::from_slice(&bytes).unwrap();
                         if let (Some(id), Some(asks)) = (message.get("id"), &asks) {
-                            let answer = json!({"jsonrpc": "2.0", "id": id, "result": accept}).to_string();
-                            let Ok(Message::Response(answer)) = parse(answer) else { panic!() };
-                            asks.answer(answer);
+                            let reply = json!({"jsonrpc": "2.0", "id": id, "result": accept}).to_string();
+                            let Ok(Message::Response(reply)) = parse(reply) else { panic!() };
+                            asks.deliver(reply);
                         }
                         heard.send_modify(|all| all.push(message));
                     }
                 };
                 let (outcome, ()) = tokio::join!(serving, reading);
                 let result: Value = serde_json::from_str(outcome?.get()).unwrap();
-                let Some(questions) = result["inputRequests"].as_object() else { return Ok(result) };
-                let answers = questions.keys().map(|key| (key.clone(), accept.clone()));
-                params["inputResponses"] = Value::Object(answers.collect());
+                let Some(server_requests) = result["inputRequests"].as_object() else { return Ok(result) };
+                let replies = server_requests.keys().map(|key| (key.clone(), accept.clone()));
+                params["inputResponses"] = Value::Object(replies.collect());
                 params["requestState"] = result["requestState"].clone();
-                heard.send_modify(|all| all.extend(questions.values().cloned()));
+                heard.send_modify(|all| all.extend(server_requests.values().cloned()));
             }
         })
     }

@@ -63,13 +63,13 @@ impl Run {
         let outcome = self.ask(person, method, json!({ "taskId": id })).await;
         let who = format!("{method} of {} by {}", task.own, self.people[person].name);
         if !is_allowed {
-            let fault = outcome.expect_err(&who);
+            let error = outcome.expect_err(&who);
             let text = format!("unknown task {id:?}");
-            assert_eq!((fault.code, fault.message), (code::INVALID_PARAMS, text), "{who}");
+            assert_eq!((error.code, error.message), (code::INVALID_PARAMS, text), "{who}");
             self.tally.refused += 1;
             return;
         }
-        let result = outcome.unwrap_or_else(|fault| panic!("{who}: {fault}"));
+        let result = outcome.unwrap_or_else(|error| panic!("{who}: {error}"));
         let task = &mut self.tasks[at];
         if method == "tasks/cancel" && task.status == "working" {
             task.status = "cancelled";
@@ -132,7 +132,7 @@ impl Run {
         }
     }
 
-    /// Questions asked in vain have changed nothing at the child.
+    /// Server requests asked in vain have changed nothing at the child.
     pub async fn judge_tasks(&mut self, seed: u64) {
         let there = self.speaker.obey(json!({ "tasks": true })).await;
         let expected: BTreeMap<_, _> = self.tasks.iter().map(|task| (&task.own, task.status)).collect();

@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use erlmcp_ledger::{Budget, Limits, NodeId};
 use erlmcp_peer::{ClusterSecret, PeerRoutes};
-use erlmcp_raft::{Identity, RaftError, Replica, ReplicaOptions, ReplicaStatus, Timing};
+use erlmcp_raft::{NodeIdentity, RaftError, Replica, ReplicaOptions, ReplicaStatus, Timing};
 use erlmcp_storage::{Faults, Options};
 
 /// The bound of waits that are usually over within a second; generous, for a machine that does much else.
@@ -61,7 +61,7 @@ impl Cluster {
 
     pub fn options(&mut self, id: NodeId) -> ReplicaOptions {
         let dir = self.node_dir(id);
-        let (identity, _) = Identity::init(&dir, id, id == 1, &self.secret).unwrap();
+        let (identity, _) = NodeIdentity::init(&dir, id, id == 1, &self.secret).unwrap();
         let address = self.addresses[&id];
         let listener = self.listeners.remove(&id).unwrap_or_else(|| loopback::listen(address.port()));
         ReplicaOptions {

@@ -19,9 +19,9 @@ const COOKIES_MAX: usize = 50;
 pub(super) struct Cookies(Arc<Mutex<BTreeMap<String, String>>>);
 
 impl Cookies {
-    /// Keeps the cookies that an answer sets, and drops those that it deletes.
-    pub(super) fn keep(&self, answer: &HeaderMap) {
-        for cookie in answer.get_all(SET_COOKIE).iter().filter_map(|line| line.to_str().ok()) {
+    /// Keeps the cookies that a response sets, and drops those that it deletes.
+    pub(super) fn keep(&self, response: &HeaderMap) {
+        for cookie in response.get_all(SET_COOKIE).iter().filter_map(|line| line.to_str().ok()) {
             let (pair, attributes) = cookie.split_once(';').unwrap_or((cookie, ""));
             let Some((name, value)) = pair.split_once('=') else { continue };
             let mut cookies = self.0.lock();

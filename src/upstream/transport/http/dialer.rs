@@ -1,4 +1,4 @@
-//! Connections to an upstream by URL: through the proxy of the environment, and with the authorities that the
+//! Connections to an upstream by URL: through the proxy of the environment, and with the CAs that the
 //! operator trusts.
 
 use std::error::Error;
@@ -25,7 +25,7 @@ use tower_service::Service;
 const CONNECT_TIMEOUT_MS: u64 = 5_000;
 
 /// Quiet time after which the system asks whether the other side is still there, the time between two such
-/// questions, and how many may stay unanswered. Firewalls drop quiet connections without a word.
+/// server requests, and how many may stay unanswered. Firewalls drop quiet connections without a word.
 const KEEPALIVE: (Duration, Duration, u32) = (Duration::from_secs(60), Duration::from_secs(15), 4);
 
 type BoxError = Box<dyn Error + Send + Sync>;
@@ -53,13 +53,13 @@ pub(super) fn dialer(tls: ClientConfig, proxy: Option<Intercept>) -> HttpsConnec
     tls.wrap_connector(Dialer { tcp, proxy })
 }
 
-/// TLS for `url`. Trusted are the public authorities, those of this system (or of SSL_CERT_FILE and
+/// TLS for `url`. Trusted are the public CAs, those of this system (or of SSL_CERT_FILE and
 /// SSL_CERT_DIR), and that in `ca_file`.
 ///
 /// # Errors
 /// The file cannot be used.
 pub fn tls(url: &str, ca_file: Option<&str>) -> Result<ClientConfig, String> {
-    let mut roots = own_authorities(ca_file)?;
+    let mut roots = private_cas(ca_file)?;
     if url.starts_with("https:") {
         roots.extend(webpki_roots::TLS_SERVER_ROOTS.iter().cloned());
         roots.add_parsable_certificates(rustls_native_certs::load_native_certs().certs);
@@ -78,17 +78,17 @@ pub(super) fn proxy(url: &Uri) -> Option<Intercept> {
     Matcher::from_env().intercept(url).filter(|_| !is_local)
 }
 
-/// The authorities in `ca_file`; none without it.
+/// The CAs in `ca_file`; none without it.
 ///
 /// # Errors
 /// The file cannot be used.
-pub(in crate::upstream) fn own_authorities(ca_file: Option<&str>) -> Result<RootCertStore, String> {
+pub(in crate::upstream) fn private_cas(ca_file: Option<&str>) -> Result<RootCertStore, String> {
     let mut roots = RootCertStore::empty();
     let Some(file) = ca_file else { return Ok(roots) };
-    let fault = |why: String| format!("ca_file: cannot use {file}: {why}");
-    let found = CertificateDer::pem_file_iter(file).map_err(|error| fault(error.to_string()))?;
+    let failure = |reason: String| format!("ca_file: cannot use {file}: {reason}");
+    let found = CertificateDer::pem_file_iter(file).map_err(|error| failure(error.to_string()))?;
     match roots.add_parsable_certificates(found.flatten()) {
-        (0, _) => Err(fault("it contains no certificate".to_owned())),
+        (0, _) => Err(failure("it contains no certificate".to_owned())),
         _ => Ok(roots),
     }
 }

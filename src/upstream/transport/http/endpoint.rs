@@ -37,11 +37,11 @@ use crate::upstream::failure::{Failure, HttpRefusal, too_long};
 use crate::upstream::options::UpstreamOptions;
 use crate::util::clock;
 
-/// Memory for large answers that are being read at the same time, in KiB. Further ones wait.
+/// Memory for large responses that are being read at the same time, in KiB. Further ones wait.
 const ROOM_KIB: usize = 32 * 1024;
-/// Part of an answer that needs no such room, in bytes.
+/// Part of a response that needs no such room, in bytes.
 const SMALL_BYTES: usize = 64 * 1024;
-/// Usual size of a large answer that does not say its length, in bytes.
+/// Usual size of a large response that does not say its length, in bytes.
 const USUAL_BYTES: usize = 1024 * 1024;
 /// Longest body of a refusal that is read, in bytes.
 const REFUSAL_BYTES_MAX: usize = 64 * 1024;
@@ -67,7 +67,7 @@ pub(super) struct Endpoint {
     headers: Arc<OwnHeaders>,
     /// For a proxy that forwards requests; one that only connects has got them already.
     proxy_credentials: Option<HeaderValue>,
-    /// Memory for large answers that are being read, in KiB.
+    /// Memory for large responses that are being read, in KiB.
     room: Arc<Semaphore>,
     /// Those of one session; requests without a session have none.
     cookies: Option<Cookies>,
@@ -138,7 +138,7 @@ impl Endpoint {
     /// Sends one encoded message.
     ///
     /// # Errors
-    /// The reason why there is no answer.
+    /// The reason why there is no response.
     pub(super) async fn post(&self, headers: HeaderMap, message: Bytes) -> Result<HttpReply, Failure> {
         self.send(Method::POST, &headers, &message).await
     }
@@ -188,11 +188,11 @@ impl Endpoint {
             true => Box::pin(decompressed(&mut head.headers, body)).await,
             false => Either::Left(body),
         };
-        // The header is still there if the answer could not be decompressed.
+        // The header is still there if the response could not be decompressed.
         let coding = head.headers.get(CONTENT_ENCODING).filter(|coding| *coding != "identity");
         if let Some(coding) = coding.filter(|_| head.status.is_success()) {
             return Err(Failure::invalid(format!(
-                "its answer is compressed as {coding:?}, which cannot be read"
+                "its response is compressed as {coding:?}, which cannot be read"
             )));
         }
         if matches!(head.status, StatusCode::ACCEPTED | StatusCode::NO_CONTENT) {
@@ -329,7 +329,7 @@ async fn whole(body: Body, bytes_max: usize, room: &Semaphore) -> Result<Bytes, 
     while let Some(frame) = body.frame().await {
         let frame = frame.map_err(|error| match error.is::<LengthLimitError>() {
             true => Failure::invalid(too_long(bytes_max)),
-            false => Failure::Unreachable { why: with_causes(&*error).into(), was_sent: true },
+            false => Failure::Unreachable { reason: with_causes(&*error).into(), was_sent: true },
         })?;
         let Ok(part) = frame.into_data() else { continue };
         if first.is_empty() && whole.is_empty() {

@@ -41,8 +41,8 @@ pub(super) enum Framing {
     Trailers,
 }
 
-pub(super) fn invalid(why: impl std::fmt::Display) -> io::Error {
-    io::Error::new(io::ErrorKind::InvalidData, format!("its answer is not valid HTTP: {why}"))
+pub(super) fn invalid(reason: impl std::fmt::Display) -> io::Error {
+    io::Error::new(io::ErrorKind::InvalidData, format!("its response is not valid HTTP: {reason}"))
 }
 
 impl ResponseHead {

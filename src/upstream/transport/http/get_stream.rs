@@ -12,9 +12,9 @@ use crate::upstream::failure::Failure;
 use crate::upstream::health::backoff::{Backoff, jitter};
 use crate::upstream::transport::{Incoming, IncomingStream};
 
-/// Pauses before the stream is opened again, where the upstream names none.
-const PAUSE_MS: (u64, u64) = (500, 30_000);
-/// Shortest and longest pause that an upstream may request.
+/// Backoffs before the stream is opened again, where the upstream names none.
+const BACKOFF_MS: (u64, u64) = (500, 30_000);
+/// Shortest and longest backoff that an upstream may request.
 const RETRY_MS: (u64, u64) = (50, 60_000);
 
 /// Messages of the session's GET stream, from the end of its handshake on. Ends only if the upstream has lost
@@ -27,7 +27,7 @@ pub(super) fn messages(session: Arc<HttpSession>) -> IncomingStream {
         is_first: true,
         last_event_id: None,
         retry_ms: None,
-        backoff: Backoff::new(PAUSE_MS),
+        backoff: Backoff::new(BACKOFF_MS),
     };
     unfold(stream, |mut stream| async { Some((stream.next().await, stream)) }).boxed()
 }
@@ -67,7 +67,7 @@ impl GetStream {
         if std::mem::take(&mut self.is_first) {
             self.session.opened().await;
         } else {
-            tokio::time::sleep(self.pause()).await;
+            tokio::time::sleep(self.delay()).await;
         }
         match self.session.get(self.last_event_id.as_deref()).await {
             Ok(HttpReply::Events(events, _)) => {
@@ -89,9 +89,9 @@ impl GetStream {
         Ok(())
     }
 
-    fn pause(&mut self) -> Duration {
-        let pause = self.backoff.pause(jitter());
-        self.retry_ms.map_or(pause, |ms| Duration::from_millis(ms.clamp(RETRY_MS.0, RETRY_MS.1)))
+    fn delay(&mut self) -> Duration {
+        let delay = self.backoff.delay(jitter());
+        self.retry_ms.map_or(delay, |ms| Duration::from_millis(ms.clamp(RETRY_MS.0, RETRY_MS.1)))
     }
 }
 

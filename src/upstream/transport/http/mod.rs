@@ -15,6 +15,6 @@ mod response;
 mod sse;
 mod transport;
 
-pub(in crate::upstream) use dialer::own_authorities;
+pub(in crate::upstream) use dialer::private_cas;
 pub use dialer::tls;
 pub(in crate::upstream) use transport::HttpConnector;

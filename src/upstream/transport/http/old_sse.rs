@@ -20,11 +20,12 @@ use super::endpoint::{Endpoint, EventStream, HttpReply, within_origin};
 /// Type of the event that names the address.
 const ENDPOINT: &str = "endpoint";
 
-/// Opens the stream at `endpoint` and waits for its first event. `answer_max`: the longest that a post takes.
+/// Opens the stream at `endpoint` and waits for its first event. `response_max`: the longest that a post
+/// takes.
 ///
 /// # Errors
 /// There is no such stream, or it names an address of another origin.
-pub(super) async fn connect(endpoint: &Endpoint, answer_max: Duration) -> Result<Connection, Failure> {
+pub(super) async fn connect(endpoint: &Endpoint, response_max: Duration) -> Result<Connection, Failure> {
     let opening = async {
         let mut events = match endpoint.get(HeaderMap::new()).await? {
             HttpReply::Events(events, _) => events,
@@ -42,7 +43,7 @@ pub(super) async fn connect(endpoint: &Endpoint, answer_max: Duration) -> Result
     };
     let opened = tokio::time::timeout(START_TIMEOUT, opening).await;
     let (target, events) = opened.unwrap_or(Err(Failure::Late(START_TIMEOUT)))?;
-    let transport = OldSseTransport { endpoint: Arc::new(endpoint.at(target)), answer_max };
+    let transport = OldSseTransport { endpoint: Arc::new(endpoint.at(target)), response_max };
     Ok(Connection { transport: Box::new(transport), incoming: messages(events) })
 }
 
@@ -70,10 +71,10 @@ fn messages(events: Box<EventStream>) -> IncomingStream {
 
 struct OldSseTransport {
     endpoint: Arc<Endpoint>,
-    answer_max: Duration,
+    response_max: Duration,
 }
 
-/// Posts a message; its answer, if any, arrives on the event stream.
+/// Posts a message; its response, if any, arrives on the event stream.
 async fn post(endpoint: Arc<Endpoint>, within: Duration, message: Bytes) -> Result<(), Failure> {
     let posted = tokio::time::timeout(within, endpoint.post(HeaderMap::new(), message)).await;
     match posted.unwrap_or(Err(Failure::Late(within)))? {
@@ -84,23 +85,23 @@ async fn post(endpoint: Arc<Endpoint>, within: Duration, message: Bytes) -> Resu
 
 impl Transport for OldSseTransport {
     fn request(&self, message: Bytes, _: &Request, _: Era) -> IncomingStream {
-        let sending = post(self.endpoint.clone(), self.answer_max, message);
+        let sending = post(self.endpoint.clone(), self.response_max, message);
         once(async { sending.await.map(|()| Incoming::Sent) }).chain(pending()).boxed()
     }
 
     fn send(&self, message: Bytes) -> BoxFuture<'_, Result<(), Failure>> {
-        Box::pin(post(self.endpoint.clone(), self.answer_max, message))
+        Box::pin(post(self.endpoint.clone(), self.response_max, message))
     }
 
     fn try_send(&self, message: Bytes) -> bool {
-        let sending = post(self.endpoint.clone(), self.answer_max, message);
+        let sending = post(self.endpoint.clone(), self.response_max, message);
         run_beside(async { drop(sending.await) });
         true
     }
 
-    fn close(&self, why: Arc<str>) -> BoxFuture<'_, Failure> {
+    fn close(&self, reason: Arc<str>) -> BoxFuture<'_, Failure> {
         // The session ends with the event stream, which its reader drops.
-        Box::pin(std::future::ready(Failure::Closed(why)))
+        Box::pin(std::future::ready(Failure::Closed(reason)))
     }
 }
 

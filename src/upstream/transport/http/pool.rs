@@ -93,8 +93,8 @@ impl ConnectionPool {
         };
         connection.unsent = Some(head.chain(body));
         let head = poll_fn(|cx| connection.poll_head(cx)).await;
-        let head =
-            head.map_err(|error| Failure::Unreachable { why: with_causes(&error).into(), was_sent: true })?;
+        let head = head
+            .map_err(|error| Failure::Unreachable { reason: with_causes(&error).into(), was_sent: true })?;
         connection.is_reusable &= head.keeps_alive;
         let body = PooledBody { pool: self.clone(), connection: Some(connection), framing: head.framing };
         Ok((head, body))
@@ -113,11 +113,11 @@ impl ConnectionPool {
     async fn connect(&self) -> Result<Box<HttpConnection>, Failure> {
         let connecting = self.dialer.clone().call(self.server.clone());
         let stream = connecting.await.map(TokioIo::new).map_err(|error| {
-            let mut why = with_causes(&*error);
-            if why.contains("UnknownIssuer") {
-                why += "; if you trust its authority, name it in upstream.ca_file";
+            let mut reason = with_causes(&*error);
+            if reason.contains("UnknownIssuer") {
+                reason += "; if a private CA signed it, name the CA certificate in upstream.ca_file";
             }
-            Failure::Unreachable { why: why.into(), was_sent: false }
+            Failure::Unreachable { reason: reason.into(), was_sent: false }
         })?;
         Ok(Box::new(HttpConnection { stream, unsent: None, is_reusable: true, read: BytesMut::new() }))
     }
@@ -155,13 +155,13 @@ impl HttpConnection {
                 return Poll::Ready(Ok(head));
             }
             if ready!(self.poll_more(cx, 0))? == 0 {
-                return Poll::Ready(Err(io::Error::other("it closed the connection before its answer")));
+                return Poll::Ready(Err(io::Error::other("it closed the connection before its response")));
             }
         }
     }
 
     /// Reads more of the response, of which `expected` bytes are known to follow, and returns their number.
-    /// It writes the request meanwhile: a server may answer before it has read all of it.
+    /// It writes the request meanwhile: a server may respond before it has read all of it.
     fn poll_more(&mut self, cx: &mut Context<'_>, expected: u64) -> Poll<io::Result<usize>> {
         if let Poll::Ready(sent) = self.poll_send(cx) {
             // After a failed write the server's reason may still be there to read.
@@ -204,7 +204,7 @@ impl Body for PooledBody {
             };
             if ready!(connection.poll_more(cx, expected))? == 0 {
                 let broken =
-                    || Err(io::Error::other("it closed the connection before the end of its answer"));
+                    || Err(io::Error::other("it closed the connection before the end of its response"));
                 return Poll::Ready((*framing != Framing::UntilClose).then(broken));
             }
         }

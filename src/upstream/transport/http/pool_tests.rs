@@ -13,7 +13,7 @@ use super::dialer::{dialer, tls};
 use super::pool::{ConnectionPool, PooledBody};
 use crate::upstream::failure::Failure;
 
-const ANSWER: &str = "HTTP/1.1 200 OK\r\ncontent-length: 2\r\n\r\nok";
+const RESPONSE: &str = "HTTP/1.1 200 OK\r\ncontent-length: 2\r\n\r\nok";
 
 /// A pool and its server, which the test plays by hand.
 struct PoolBench(Arc<ConnectionPool>, TcpListener);
@@ -23,7 +23,7 @@ async fn in_time<T>(future: impl Future<Output = T>) -> T {
 }
 
 /// Waits for the first byte of a request, and sends `response`.
-async fn answer(connection: &mut TcpStream, response: &str) {
+async fn respond(connection: &mut TcpStream, response: &str) {
     in_time(connection.read_u8()).await.unwrap();
     connection.write_all(response.as_bytes()).await.unwrap();
 }
@@ -45,7 +45,7 @@ impl PoolBench {
     async fn on_new_connection(&self, bytes: usize, response: &str) -> (TcpStream, PooledBody) {
         let call = self.send(bytes);
         let (mut connection, _) = in_time(self.1.accept()).await.unwrap();
-        answer(&mut connection, response).await;
+        respond(&mut connection, response).await;
         (connection, call.await.unwrap().unwrap())
     }
 }
@@ -53,13 +53,13 @@ impl PoolBench {
 #[tokio::test]
 async fn an_idle_connection_is_used_again_until_its_time_is_over_and_one_too_many_is_closed() {
     let bench = PoolBench::new(1).await;
-    let (mut kept, first) = bench.on_new_connection(1, ANSWER).await;
-    let (mut surplus, second) = bench.on_new_connection(1, ANSWER).await;
+    let (mut kept, first) = bench.on_new_connection(1, RESPONSE).await;
+    let (mut surplus, second) = bench.on_new_connection(1, RESPONSE).await;
     drop((first, second));
     assert!(in_time(surplus.read_u8()).await.is_err());
     for _ in 0..3 {
         let call = bench.send(1);
-        answer(&mut kept, ANSWER).await;
+        respond(&mut kept, RESPONSE).await;
         assert_eq!(call.await.unwrap().unwrap().collect().await.unwrap().to_bytes(), "ok");
     }
     assert!(in_time(kept.read_u8()).await.is_err());
@@ -68,15 +68,15 @@ async fn an_idle_connection_is_used_again_until_its_time_is_over_and_one_too_man
 #[tokio::test]
 async fn a_connection_is_not_used_again_unless_request_and_response_ended_exactly() {
     for (bytes, response) in [
-        (1, ANSWER.repeat(2)),
-        (1, ANSWER.replace("ok", "o")),
-        (1, ANSWER.replace("OK", "OK\r\nconnection: close")),
-        // The server answers before it has read the request.
-        (64 << 20, ANSWER.to_owned()),
+        (1, RESPONSE.repeat(2)),
+        (1, RESPONSE.replace("ok", "o")),
+        (1, RESPONSE.replace("OK", "OK\r\nconnection: close")),
+        // The server responds before it has read the request.
+        (64 << 20, RESPONSE.to_owned()),
     ] {
         let bench = PoolBench::new(9).await;
         let (_open, _) = bench.on_new_connection(bytes, &response).await;
-        bench.on_new_connection(1, ANSWER).await;
+        bench.on_new_connection(1, RESPONSE).await;
     }
 }
 
@@ -84,8 +84,8 @@ async fn a_connection_is_not_used_again_unless_request_and_response_ended_exactl
 async fn a_connection_that_the_server_closed_or_wrote_to_while_it_was_idle_is_not_used() {
     let bench = PoolBench::new(9).await;
     for sends in [true, false, false] {
-        let (mut connection, _) = bench.on_new_connection(1, ANSWER).await;
-        if sends { connection.write_all(ANSWER.as_bytes()).await } else { connection.shutdown().await }
+        let (mut connection, _) = bench.on_new_connection(1, RESPONSE).await;
+        if sends { connection.write_all(RESPONSE.as_bytes()).await } else { connection.shutdown().await }
             .unwrap();
         // The runtime looks at its sockets while it waits.
         tokio::time::sleep(Duration::from_millis(20)).await;
@@ -93,12 +93,12 @@ async fn a_connection_that_the_server_closed_or_wrote_to_while_it_was_idle_is_no
 }
 
 #[tokio::test]
-async fn an_answer_that_breaks_off_or_has_endless_headers_is_a_failure() {
+async fn a_response_that_breaks_off_or_has_endless_headers_is_a_failure() {
     let bench = PoolBench::new(9).await;
-    let (_, body) = bench.on_new_connection(1, &ANSWER.replace("ok", "o")).await;
+    let (_, body) = bench.on_new_connection(1, &RESPONSE.replace("ok", "o")).await;
     assert!(in_time(body.collect()).await.is_err());
     let call = bench.send(1);
     let (mut connection, _) = in_time(bench.1.accept()).await.unwrap();
-    answer(&mut connection, &format!("HTTP/1.1 200 OK\r\na: {}", "a".repeat(66_000))).await;
+    respond(&mut connection, &format!("HTTP/1.1 200 OK\r\na: {}", "a".repeat(66_000))).await;
     assert!(matches!(call.await.unwrap(), Err(Failure::Unreachable { was_sent: true, .. })));
 }

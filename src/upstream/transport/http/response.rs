@@ -1,7 +1,7 @@
-//! Response of an endpoint to one request: messages until the answer, over as many event streams as it takes
-//! to resume.
+//! Response of an endpoint to one request: messages until the response, over as many event streams as it
+//! takes to resume.
 //!
-//! A stream that ends before the answer is taken up again where it stopped, if the upstream gave its events
+//! A stream that ends before the response is taken up again where it stopped, if the upstream gave its events
 //! ids.
 
 use std::time::Duration;
@@ -14,9 +14,9 @@ use crate::upstream::transport::Incoming;
 
 use super::endpoint::{EventStream, HttpReply};
 
-/// Pause before a stream is taken up again, where the upstream names none.
+/// Backoff before a stream is taken up again, where the upstream names none.
 const RETRY_MS: u64 = 1_000;
-/// Longest pause that an upstream may request.
+/// Longest backoff that an upstream may request.
 const RETRY_MS_MAX: u64 = 60_000;
 /// Streams without any event after which it is given up.
 const EMPTY_STREAMS_MAX: u32 = 5;
@@ -56,7 +56,7 @@ impl ResumableResponse {
         self
     }
 
-    /// Messages up to the answer, or the failure.
+    /// Messages up to the response, or the failure.
     pub(super) fn into_stream(self) -> impl Stream<Item = Result<Incoming, Failure>> + Send + use<> {
         unfold(self, |mut response| async { response.next().await.map(|next| (next, response)) })
     }
@@ -71,7 +71,7 @@ impl ResumableResponse {
                         self.source = Source::Over;
                         return Some(Ok(Incoming::Message(message)));
                     }
-                    Ok(HttpReply::Nothing) => return self.end(Failure::invalid("it gave an empty answer")),
+                    Ok(HttpReply::Nothing) => return self.end(Failure::invalid("it gave an empty response")),
                     Ok(HttpReply::Refused(refusal)) => return self.end(Failure::Status(refusal)),
                     Err(failure) => return self.end(failure),
                 },
@@ -96,13 +96,13 @@ impl ResumableResponse {
     }
 
     fn resume(&mut self) -> Option<Result<Incoming, Failure>> {
-        let broken = |why: String| Failure::Unreachable { why: why.into(), was_sent: true };
+        let broken = |reason: String| Failure::Unreachable { reason: reason.into(), was_sent: true };
         self.empty_streams += 1;
         let (Some(resume), Some(id)) = (&self.resume, &self.last_event_id) else {
-            return self.end(broken("it closed the stream before the answer".to_owned()));
+            return self.end(broken("it closed the stream before the response".to_owned()));
         };
         if self.empty_streams > EMPTY_STREAMS_MAX {
-            return self.end(broken(format!("{EMPTY_STREAMS_MAX} streams ended before the answer")));
+            return self.end(broken(format!("{EMPTY_STREAMS_MAX} streams ended before the response")));
         }
         let is_asked = self.retry_ms.is_some();
         let retry_ms = self.retry_ms.unwrap_or(RETRY_MS).min(RETRY_MS_MAX);

@@ -1,7 +1,7 @@
 //! Streamable HTTP to an upstream: a POST for each message, and a GET stream for messages that answer no
 //! request.
 //!
-//! A session's id is learned from the answer to its first request and sent with all later ones. Requests of
+//! A session's id is learned from the response to its first request and sent with all later ones. Requests of
 //! the modern era need none: everything is in them.
 
 use std::collections::HashMap;
@@ -37,7 +37,7 @@ const LAST_EVENT_ID: HeaderName = HeaderName::from_static("last-event-id");
 /// Sockets that notifications of all clients take at one upstream.
 const NOTIFICATIONS_AT_ONCE: usize = 16;
 
-/// Longest wait for the answer whether a session is still there.
+/// Longest wait for the response whether a session is still there.
 const PING_MAX: Duration = Duration::from_secs(5);
 
 /// Tools whose parameters are repeated in headers, by name, and the version of their list.
@@ -68,8 +68,8 @@ impl HttpConnector {
     /// Connects with the older transport. If that fails too, the newer one is tried again the next time: its
     /// 404 may have been from a proxy whose server was away.
     async fn connect_old(&self) -> Result<Connection, Failure> {
-        let answer_max = Duration::from_millis(self.state.options.upstream.timeout_ms);
-        let connected = old_sse::connect(&self.endpoint.for_session(), answer_max).await;
+        let response_max = Duration::from_millis(self.state.options.upstream.timeout_ms);
+        let connected = old_sse::connect(&self.endpoint.for_session(), response_max).await;
         if connected.is_err() && self.state.options.upstream.transport == config::Transport::Auto {
             self.is_old.store(false, Ordering::Relaxed);
         }
@@ -92,7 +92,7 @@ impl Connector for HttpConnector {
             is_forgotten: AtomicBool::new(false),
             notifications: NotificationQueue::default(),
             notifications_at_once: self.notifications_at_once.clone(),
-            answer_max: Duration::from_millis(self.state.options.upstream.timeout_ms),
+            response_max: Duration::from_millis(self.state.options.upstream.timeout_ms),
             end_max: Duration::from_millis(self.state.options.stop_step_ms),
         });
         let incoming = get_stream::messages(session.clone());
@@ -128,7 +128,7 @@ pub(super) struct HttpSession {
     is_forgotten: AtomicBool,
     pub(super) notifications: NotificationQueue,
     pub(super) notifications_at_once: Arc<Semaphore>,
-    answer_max: Duration,
+    response_max: Duration,
     end_max: Duration,
 }
 
@@ -161,7 +161,7 @@ impl HttpSession {
         self.endpoint.get(headers).await
     }
 
-    /// Sends a request; the answer to the first one names the session.
+    /// Sends a request; the response to the first one names the session.
     async fn request(&self, message: Bytes, headers: HeaderMap) -> Result<HttpReply, Failure> {
         let reply = self.endpoint.post(headers, message.clone()).await?;
         if let HttpReply::Refused(refusal) = reply {
@@ -177,20 +177,21 @@ impl HttpSession {
 
     /// Sends a notification or a response, in bounded time.
     pub(super) async fn post(&self, message: Bytes) -> Result<(), Failure> {
-        let posted = tokio::time::timeout(self.answer_max, self.endpoint.post(self.headers(), message)).await;
-        posted.map_err(|_| Failure::Late(self.answer_max))?.map(drop)
+        let posted =
+            tokio::time::timeout(self.response_max, self.endpoint.post(self.headers(), message)).await;
+        posted.map_err(|_| Failure::Late(self.response_max))?.map(drop)
     }
 
     /// The failure behind a refused request, which was sent as `sent`: a lost session, or the refusal itself.
     ///
     /// Only 404 means that the session is lost, by the protocol. Some servers use another status, and some
-    /// tools answer with 404 or mention a session themselves. Then the session is lost if a ping is refused.
+    /// tools respond with 404 or mention a session themselves. Then the session is lost if a ping is refused.
     async fn judge(&self, refusal: HttpRefusal, sent: &[u8]) -> Failure {
         let is_missing = refusal.status == StatusCode::NOT_FOUND;
         let may_be_lost = self.id.get().is_some()
             && refusal.status.is_client_error()
             && (is_missing || names_session(&refusal.body));
-        let is_certain = is_missing && !answers(&refusal.body, sent);
+        let is_certain = is_missing && !responds_to(&refusal.body, sent);
         if may_be_lost && (is_certain || !self.is_alive().await) {
             self.is_forgotten.store(true, Ordering::Relaxed);
             return Failure::SessionForgotten;
@@ -202,7 +203,7 @@ impl HttpSession {
     pub(super) async fn is_alive(&self) -> bool {
         let ping = encode_request(&Id::from_text("ping"), &Method::Ping, None);
         let asked = self.endpoint.post(self.headers(), ping);
-        match tokio::time::timeout(PING_MAX.min(self.answer_max), asked).await {
+        match tokio::time::timeout(PING_MAX.min(self.response_max), asked).await {
             Ok(Ok(HttpReply::Refused(refusal))) => {
                 let is_lost = refusal.status == StatusCode::NOT_FOUND || names_session(&refusal.body);
                 !(refusal.status.is_client_error() && is_lost)
@@ -222,14 +223,14 @@ impl HttpSession {
     }
 }
 
-/// Whether `body` is the JSON-RPC answer to the request `sent`.
-fn answers(body: &[u8], sent: &[u8]) -> bool {
+/// Whether `body` is the JSON-RPC response to the request `sent`.
+fn responds_to(body: &[u8], sent: &[u8]) -> bool {
     let id = |bytes| match parse(Bytes::copy_from_slice(bytes)) {
         Ok(Message::Response(response)) => response.id,
         Ok(Message::Request(request)) => Some(request.id),
         _ => None,
     };
-    id(body).is_some_and(|answered| Some(answered) == id(sent))
+    id(body).is_some_and(|responded| Some(responded) == id(sent))
 }
 
 /// Whether a refusal is about the session: "No valid session ID provided", "Session not found", ...
@@ -270,18 +271,19 @@ impl HttpTransport {
         headers::add_trace(&mut headers, request);
         let opening: Opening = Box::pin(async move { session.request(message, headers).await });
         let session = self.session.clone();
-        ResumableResponse::new(opening).resuming(move |event_id, pause| {
+        ResumableResponse::new(opening).resuming(move |event_id, delay| {
             let session = session.clone();
             Box::pin(async move {
-                tokio::time::sleep(pause).await;
+                tokio::time::sleep(delay).await;
                 match session.get(Some(&event_id)).await {
                     // The upstream has begun with the request, whatever this status means for a new one.
                     Ok(HttpReply::Refused(refusal)) => {
-                        let why = format!("it closed the stream before the answer, then refused: {refusal}");
-                        Err(Failure::Unreachable { why: why.into(), was_sent: true })
+                        let reason =
+                            format!("it closed the stream before the response, then refused: {refusal}");
+                        Err(Failure::Unreachable { reason: reason.into(), was_sent: true })
                     }
-                    Err(Failure::Unreachable { why, .. }) => {
-                        Err(Failure::Unreachable { why, was_sent: true })
+                    Err(Failure::Unreachable { reason, .. }) => {
+                        Err(Failure::Unreachable { reason, was_sent: true })
                     }
                     reply => reply,
                 }
@@ -330,10 +332,10 @@ impl Transport for HttpTransport {
         self.session.id.get().is_some()
     }
 
-    fn close(&self, why: Arc<str>) -> BoxFuture<'_, Failure> {
+    fn close(&self, reason: Arc<str>) -> BoxFuture<'_, Failure> {
         Box::pin(async {
             self.session.end().await;
-            Failure::Closed(why)
+            Failure::Closed(reason)
         })
     }
 }

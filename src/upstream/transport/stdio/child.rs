@@ -61,7 +61,7 @@ const ENV_PASSED: &[&str] = &[
 
 type Start = (Command, oneshot::Sender<io::Result<Child>>);
 
-/// The thread that starts children.
+/// The thread that starts processes.
 pub(in crate::upstream) struct Spawner {
     starts: mpsc::Sender<Start>,
     launcher: Option<Vec<OsString>>,
@@ -113,11 +113,11 @@ impl Spawner {
     /// [`Failure::NotStarted`].
     pub(super) async fn spawn(self: &Arc<Self>, options: &UpstreamOptions) -> Result<Started, Failure> {
         let program = options.upstream.command.clone().unwrap_or_default();
-        if let Some(why) = missing_program(&options.upstream) {
-            return Err(Failure::NotStarted(why.into()));
+        if let Some(reason) = missing_program(&options.upstream) {
+            return Err(Failure::NotStarted(reason.into()));
         }
-        let failed = |why: String| Failure::NotStarted(format!("cannot start {program}: {why}").into());
-        let gone = || failed("the thread that starts children has ended".to_owned());
+        let failed = |reason: String| Failure::NotStarted(format!("cannot start {program}: {reason}").into());
+        let gone = || failed("the thread that starts processes has ended".to_owned());
         let (reply, started) = oneshot::channel();
         let command = self.command(&program, options).map_err(failed)?;
         let sent = self.starts.send((command, reply)).await;
@@ -157,7 +157,7 @@ impl Spawner {
             }
         }
         for (name, text) in &options.upstream.env {
-            command.env(name, resolve(text).map_err(|why| format!("env.{name}: {why}"))?);
+            command.env(name, resolve(text).map_err(|cause| format!("env.{name}: {cause}"))?);
         }
         if let Some(cwd) = &options.upstream.cwd {
             command.current_dir(cwd);

@@ -22,7 +22,7 @@ pub const LAUNCHER_COMMAND: &str = "upstream-exec";
 pub fn launcher_main(args: impl Iterator<Item = OsString>) -> String {
     match become_command(args) {
         Ok(never) => match never {},
-        Err(why) => format!("{LAUNCHER_COMMAND}: {why}"),
+        Err(reason) => format!("{LAUNCHER_COMMAND}: {reason}"),
     }
 }
 
@@ -44,5 +44,5 @@ fn become_command(mut args: impl Iterator<Item = OsString>) -> Result<std::conve
 }
 
 fn tie_failed(error: io::Error) -> String {
-    format!("cannot tie the child to the node: {error}")
+    format!("cannot tie the process to the node: {error}")
 }

@@ -1,4 +1,4 @@
-//! An upstream that is a child process: one JSON message a line on stdin and stdout.
+//! An upstream that is a child process: one JSON message per line on stdin and stdout.
 
 pub(crate) mod child;
 pub(crate) mod guard;

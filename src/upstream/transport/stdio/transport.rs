@@ -1,4 +1,4 @@
-//! Transport over a child's stdin and stdout: one JSON message a line.
+//! Transport over a child's stdin and stdout: one JSON message per line.
 
 use std::pin::Pin;
 use std::sync::Arc;
@@ -28,8 +28,8 @@ use crate::upstream::upstream_state::UpstreamState;
 const OUTBOX_MAX: usize = 64;
 /// Time for reading the last output of a child that has ended, on stdout and stderr.
 const LAST_OUTPUT: Duration = Duration::from_millis(200);
-/// After the child closed its input, how long its last answers are waited for.
-const LAST_ANSWERS: Duration = Duration::from_secs(1);
+/// After the child closed its input, how long its last responses are waited for.
+const LAST_RESPONSES: Duration = Duration::from_secs(1);
 
 /// Starts children of one upstream.
 pub(in crate::upstream) struct StdioConnector {
@@ -78,7 +78,7 @@ impl Connector for StdioConnector {
 struct StdioTransport {
     pid: u32,
     outbox: mpsc::Sender<Bytes>,
-    /// Places for the node's cancellations and answers while the outbox is full: one for each request that
+    /// Slots for the node's cancellations and responses while the outbox is full: one for each request that
     /// may run, and some more. The limit is for a child that asks and does not read.
     overflow: Arc<Semaphore>,
     /// Cancelled: stdin is closed.
@@ -114,9 +114,9 @@ impl Transport for StdioTransport {
             Err(TrySendError::Full(message)) => message,
             sent => return sent.is_ok(),
         };
-        let Ok(place) = self.overflow.clone().try_acquire_owned() else { return false };
+        let Ok(index) = self.overflow.clone().try_acquire_owned() else { return false };
         let sending = put(self.outbox.clone(), self.closed.clone(), message);
-        run_beside(async move { drop((sending.await, place)) });
+        run_beside(async move { drop((sending.await, index)) });
         true
     }
 
@@ -128,16 +128,16 @@ impl Transport for StdioTransport {
         Some(self.pid)
     }
 
-    fn close(&self, why: Arc<str>) -> BoxFuture<'_, Failure> {
+    fn close(&self, reason: Arc<str>) -> BoxFuture<'_, Failure> {
         self.closed.cancel();
         let (process, log) = (self.process.lock().take(), self.stderr.1.lock().take());
         Box::pin(async move {
-            let Some(process) = process else { return Failure::Closed(why) };
+            let Some(process) = process else { return Failure::Closed(reason) };
             let status = process.end(self.step).await;
             if let Some(log) = log {
                 let _ = tokio::time::timeout(LAST_OUTPUT, log).await;
             }
-            Failure::Exited { why, status: status.into(), stderr: self.stderr.0.text().into() }
+            Failure::Exited { reason, status: status.into(), stderr: self.stderr.0.text().into() }
         })
     }
 }
@@ -184,7 +184,7 @@ async fn ending(exit: Exit, deaf: CancellationToken) -> &'static str {
             "its process ended"
         }
         () = deaf.cancelled() => {
-            tokio::time::sleep(LAST_ANSWERS).await;
+            tokio::time::sleep(LAST_RESPONSES).await;
             "it closed its standard input"
         }
     }
@@ -196,12 +196,12 @@ fn incoming(stdout: ChildStdout, bytes_max: usize, ending: ChildEnding) -> Incom
         let (mut lines, mut ending) = state?;
         let line = tokio::select! {
             line = lines.next() => line.ok_or("it closed its standard output"),
-            why = &mut ending => Err(why),
+            reason = &mut ending => Err(reason),
         };
         Some(match line {
             Ok(Line::Whole(line)) => (Ok(Incoming::Message(line)), Some((lines, ending))),
             Ok(Line::TooLong(head)) => (Ok(Incoming::TooLong(head)), Some((lines, ending))),
-            Err(why) => (Err(Failure::Closed(why.into())), None),
+            Err(reason) => (Err(Failure::Closed(reason.into())), None),
         })
     };
     unfold(Some((lines, ending)), read).boxed()

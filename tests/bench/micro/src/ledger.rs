@@ -10,7 +10,7 @@ use erlmcp_ledger::{
 
 use crate::measurement::Measurement;
 
-const TENANTS: u32 = 100_000;
+const NAMES: u32 = 100_000;
 const ROUNDS: u32 = 2_000;
 /// For a command that changes one member.
 const COMMAND_MAX: Duration = Duration::from_micros(50);
@@ -37,14 +37,14 @@ fn founded() -> Ledger {
 
 fn full() -> Ledger {
     let mut ledger = founded();
-    for n in 0..TENANTS {
-        let tenant = Some(format!("tenant-{n}").parse().unwrap());
-        ledger.apply(2, &Command::SetLimit { tenant, connections: Some(1) });
+    for n in 0..NAMES {
+        let budget_name = Some(format!("tenant-{n}").parse().unwrap());
+        ledger.apply(2, &Command::SetLimit { budget_name, connections: Some(1) });
     }
     ledger
 }
 
-pub(crate) fn many_tenants() -> Vec<Measurement> {
+pub(crate) fn many_names() -> Vec<Measurement> {
     let mut ledger = full();
     let mut cost = |rounds: u32, command: &dyn Fn(u32) -> Command| {
         let begin = Instant::now();
@@ -58,16 +58,16 @@ pub(crate) fn many_tenants() -> Vec<Measurement> {
     };
     let drain = cost(ROUNDS, &|round| Command::SetDraining { node: 1, draining: round % 2 == 0 });
     let limit = cost(ROUNDS / 100, &|round| Command::SetLimit {
-        tenant: Some("tenant-7".parse().unwrap()),
+        budget_name: Some("tenant-7".parse().unwrap()),
         connections: Some(round + 2),
     });
     vec![
         Measurement {
-            what: "ledger, 100,000 tenants: change a member",
+            what: "ledger, 100,000 budgets: change a member",
             time: drain,
             limit: Some(COMMAND_MAX),
         },
-        Measurement { what: "ledger, 100,000 tenants: change a tenant", time: limit, limit: None },
+        Measurement { what: "ledger, 100,000 budgets: change a tenant", time: limit, limit: None },
     ]
 }
 
@@ -84,8 +84,8 @@ fn shared_out() -> Ledger {
             incarnation: Incarnation::new(node.into()),
             instance: Instance::new(1),
             attempt: 1,
-            previous_session: None,
-            kept: None,
+            previous_lease_id: None,
+            guaranteed: None,
             ceiling: 25_000,
             nodes_expected: 4,
         };
@@ -98,9 +98,9 @@ fn renewal(node: u64, seq: u32) -> Renewal {
     let held = if node.is_multiple_of(2) { 1_000 } else { 1_700 };
     Renewal {
         node,
-        session: 1_000 + node,
+        lease_id: 1_000 + node,
         seq,
-        kept: None,
+        guaranteed: None,
         held: Amount::of_connections(held),
         in_use: Amount::of_connections(held),
         want: Amount::of_connections(held + 1_000),

@@ -14,7 +14,7 @@ use std::process::ExitCode;
 
 fn main() -> ExitCode {
     let mut misses = 0;
-    for measure in [gate::admission, scrape::many_tools, ledger::many_tenants, ledger::renewals] {
+    for measure in [gate::admission, scrape::many_tools, ledger::many_names, ledger::renewals] {
         for measurement in measure() {
             println!("{measurement}");
             misses += usize::from(measurement.is_miss());

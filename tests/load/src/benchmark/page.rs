@@ -7,7 +7,7 @@ use plotters::style::RGBColor;
 use serde_json::Value;
 
 use super::chart::{Axis, Chart, Line, Scale};
-use super::{Figure, number};
+use super::{Measurement, number};
 
 const HEAD: &str = include_str!("head.html");
 const BLUE: RGBColor = RGBColor(0x15, 0x65, 0xc0);
@@ -19,11 +19,12 @@ const RED: RGBColor = RGBColor(0xb3, 0x26, 0x1e);
 ///
 /// # Errors
 /// A chart cannot be drawn.
-pub(super) fn render(figures: &[Figure], results: &Value) -> Result<String> {
+pub(super) fn render(measurements: &[Measurement], results: &Value) -> Result<String> {
     let runs = list(&results["runs"]);
-    let is_missed = figures.iter().any(|figure| figure.is_reached == Some(false));
+    let is_missed = measurements.iter().any(|measurement| measurement.is_reached == Some(false));
     let verdict = if is_missed { "verdict bad" } else { "verdict good" };
-    let mut page = HEAD.to_owned() + &element("p", verdict, &text(&results["verdict"])) + &table(figures);
+    let mut page =
+        HEAD.to_owned() + &element("p", verdict, &text(&results["verdict"])) + &table(measurements);
     for chart in [latency(runs), scaling(runs)].into_iter().flatten().chain(timelines(runs)) {
         page += &section(&chart)?;
     }
@@ -34,36 +35,36 @@ pub(super) fn render(figures: &[Figure], results: &Value) -> Result<String> {
     Ok(format!("{page}<script type=\"application/json\" id=\"results\">{data}</script>\n</html>\n"))
 }
 
-fn table(figures: &[Figure]) -> String {
-    let is_compared = figures.iter().any(|figure| figure.before.is_some());
+fn table(measurements: &[Measurement]) -> String {
+    let is_compared = measurements.iter().any(|measurement| measurement.before.is_some());
     let head = [
         element("th", "", ""),
-        element("th", "", "figure"),
+        element("th", "", "measurement"),
         element("th", "number", "clients"),
-        element("th", "number", "ratio to the smallest server"),
+        element("th", "number", "ratio to the baseline server"),
         element("th", "number", "value"),
         if is_compared { element("th", "number", "before") } else { String::new() },
         element("th", "", "target"),
         element("th", "", "claim of the Erlang system"),
     ];
-    let rows: String = figures.iter().map(|figure| row(figure, is_compared)).collect();
+    let rows: String = measurements.iter().map(|measurement| row(measurement, is_compared)).collect();
     format!("\n<table>\n<thead><tr>{}</tr></thead>\n{rows}</table>\n", head.concat())
 }
 
-fn row(figure: &Figure, is_compared: bool) -> String {
-    let Figure { benchmark, clients, name, unit, value, target, claim, .. } = figure;
-    let before = figure.before.map(number).unwrap_or_default();
+fn row(measurement: &Measurement, is_compared: bool) -> String {
+    let Measurement { benchmark, clients, name, unit, value, target, claim, .. } = measurement;
+    let before = measurement.before.map(number).unwrap_or_default();
     let cells = [
-        match figure.is_reached {
+        match measurement.is_reached {
             Some(true) => element("td", "good", "reached"),
             Some(false) => element("td", "bad", "missed"),
             None => element("td", "", ""),
         },
         element("td", "", &format!("{benchmark}: {name}")),
         element("td", "number", &if *clients > 0 { number(*clients as f64) } else { String::new() }),
-        element("td", "number", &figure.ratio().map(number).unwrap_or_default()),
+        element("td", "number", &measurement.ratio().map(number).unwrap_or_default()),
         element("td", "number", &format!("{} {unit}", number(*value))),
-        match (is_compared, figure.is_changed) {
+        match (is_compared, measurement.is_changed) {
             (false, _) => String::new(),
             (true, false) => element("td", "number", &before),
             (true, true) => element("td", "number bad", &format!("{before} changed")),
@@ -105,7 +106,7 @@ fn scaling(runs: &[Value]) -> Option<Chart> {
 fn compared(points: impl Fn(&'static str) -> Vec<(f64, f64)>) -> Vec<Line> {
     let lines = [
         Line { label: "cluster", colour: BLUE, points: points("cluster") },
-        Line { label: "smallest possible servers", colour: GREY, points: points("floor") },
+        Line { label: "baseline servers", colour: GREY, points: points("floor") },
     ];
     lines.into_iter().filter(|line| !line.points.is_empty()).collect()
 }
@@ -128,7 +129,7 @@ fn timeline(title: &'static str, seconds: &[Value]) -> Chart {
         lines: vec![
             Line { label: "open connections", colour: BLUE, points: points(&["open"]) },
             Line { label: "requests/s", colour: ORANGE, points: points(&["requests"]) },
-            Line { label: "lost and refused", colour: RED, points: points(&["lost", "faults"]) },
+            Line { label: "lost and refused", colour: RED, points: points(&["lost", "errors"]) },
         ],
     }
 }
@@ -208,7 +209,7 @@ mod tests {
 
     fn page(runs: Value, about: Value) -> String {
         let results = json!({ "verdict": "Fine.", "about": about, "runs": runs });
-        render(&super::super::figures(list(&runs)), &results).unwrap()
+        render(&super::super::measurements(list(&runs)), &results).unwrap()
     }
 
     #[test]

@@ -1,12 +1,12 @@
-//! Property tests: the laws hold for any commands in any order, and a snapshot with replay gives the same
-//! bytes.
+//! Property tests: the invariants hold for any commands in any order, and a snapshot with replay gives the
+//! same bytes.
 #![allow(clippy::unwrap_used, reason = "a test stops at the first surprise")]
 
 use std::collections::BTreeMap;
 
 use erlmcp_ledger::{
-    Amount, Budget, BudgetPart, Command, Incarnation, Instance, Kept, Ledger, Limits, MemberClaim, Opening,
-    Portion, Reason, Receipt, Renewal, Tenant, WHOLE, laws,
+    Amount, Budget, BudgetName, BudgetShare, Command, Fraction, Guarantee, Incarnation, Instance, Ledger,
+    Limits, MemberClaim, Opening, Reason, Receipt, Renewal, WHOLE, invariants,
 };
 use proptest::prelude::*;
 
@@ -20,7 +20,7 @@ fn claim() -> impl Strategy<Value = MemberClaim> {
     })
 }
 
-fn tenant() -> impl Strategy<Value = Tenant> {
+fn budget_name() -> impl Strategy<Value = BudgetName> {
     prop_oneof!["a", "b"].prop_map(|name: String| name.parse().unwrap())
 }
 
@@ -52,61 +52,64 @@ fn command() -> impl Strategy<Value = Command> {
             }
         ),
         3 => (0u64..5, any::<bool>()).prop_map(|(node, draining)| Command::SetDraining { node, draining }),
-        3 => (proptest::option::of(tenant()), proptest::option::of(0u32..20))
-            .prop_map(|(tenant, connections)| Command::SetLimit { tenant, connections }),
+        3 => (proptest::option::of(budget_name()), proptest::option::of(0u32..20))
+            .prop_map(|(budget_name, connections)| Command::SetLimit { budget_name, connections }),
         1 => (proptest::option::of(2_000u32..5_000), 0u32..200_000, 0u32..100_000).prop_map(
             |(lease_ms, drift_ppm, margin_ms)| Command::SetLease { lease_ms, drift_ppm, margin_ms }
         ),
-        3 => (proptest::option::of(tenant()), proptest::option::of(budget()))
-            .prop_map(|(tenant, budget)| Command::SetBudget { tenant, budget }),
+        3 => (proptest::option::of(budget_name()), proptest::option::of(budget()))
+            .prop_map(|(budget_name, budget)| Command::SetBudget { budget_name, budget }),
         8 => opening().prop_map(Command::Open),
         20 => proptest::collection::vec(renewal(), 0..4).prop_map(|renewals| Command::Renew { renewals }),
         3 => (1u64..4, 1u64..12, 1u64..30)
-            .prop_map(|(node, session, renewed_at)| Command::Expire { node, session, renewed_at }),
+            .prop_map(|(node, lease_id, renewed_at)| Command::Expire { node, lease_id, renewed_at }),
         3 => proptest::collection::btree_map(1u64..5, proptest::option::of(0u32..12), 0..4)
             .prop_map(|targets| Command::SetTargets { targets }),
     ]
 }
 
-fn kept() -> impl Strategy<Value = Option<Kept>> {
-    let kept = (1u64..4, 0u32..12).prop_map(|(start, connections)| Kept { start, connections });
-    proptest::option::of(kept)
+fn guaranteed() -> impl Strategy<Value = Option<Guarantee>> {
+    let guaranteed = (1u64..4, 0u32..12).prop_map(|(start, connections)| Guarantee { start, connections });
+    proptest::option::of(guaranteed)
 }
 
-/// Numbers are small, so that sessions, numbers and incarnations often fit each other.
+/// Numbers are small, so that leases, numbers and incarnations often fit each other.
 fn opening() -> impl Strategy<Value = Opening> {
-    let proof = (proptest::option::of(1u64..12), kept());
+    let proof = (proptest::option::of(1u64..12), guaranteed());
     (1u64..4, 0u128..3, 0u128..3, 1u32..3, proof, 0u32..20, 0u32..4).prop_map(
-        |(node, incarnation, instance, attempt, (previous_session, kept), ceiling, nodes_expected)| Opening {
-            node,
-            incarnation: Incarnation::new(incarnation),
-            instance: Instance::new(instance),
-            attempt,
-            previous_session,
-            kept,
-            ceiling,
-            nodes_expected,
+        |(node, incarnation, instance, attempt, (previous_lease_id, guaranteed), ceiling, nodes_expected)| {
+            Opening {
+                node,
+                incarnation: Incarnation::new(incarnation),
+                instance: Instance::new(instance),
+                attempt,
+                previous_lease_id,
+                guaranteed,
+                ceiling,
+                nodes_expected,
+            }
         },
     )
 }
 
-fn budgets() -> impl Strategy<Value = BTreeMap<Tenant, BudgetPart>> {
-    let portion = || (0..=WHOLE, 0..=WHOLE).prop_map(|(rate, burst)| Portion { rate, burst });
-    let part = (portion(), portion(), 0..=WHOLE);
-    let part = part.prop_map(|(held, kept, want)| BudgetPart { held, kept, want, used: 0 });
-    proptest::collection::btree_map(tenant(), part, 0..3)
+fn budgets() -> impl Strategy<Value = BTreeMap<BudgetName, BudgetShare>> {
+    let fraction = || (0..=WHOLE, 0..=WHOLE).prop_map(|(rate, burst)| Fraction { rate, burst });
+    let budget_share = (fraction(), fraction(), 0..=WHOLE);
+    let budget_share =
+        budget_share.prop_map(|(held, guaranteed, want)| BudgetShare { held, guaranteed, want, used: 0 });
+    proptest::collection::btree_map(budget_name(), budget_share, 0..3)
 }
 
 fn renewal() -> impl Strategy<Value = Renewal> {
     let numbers = (0u32..12, 0u32..25, 0u32..20);
-    let terms = (proptest::option::of(2_000u32..5_000), kept(), budgets());
+    let terms = (proptest::option::of(2_000u32..5_000), guaranteed(), budgets());
     (1u64..4, 1u64..12, 1u32..6, numbers, terms).prop_map(
-        |(node, session, seq, (held, want, ceiling), (lease_ms, kept, budgets))| Renewal {
+        |(node, lease_id, seq, (held, want, ceiling), (lease_ms, guaranteed, budgets))| Renewal {
             node,
-            session,
+            lease_id,
             seq,
             held: Amount::of_connections(held),
-            kept,
+            guaranteed,
             in_use: Amount::of_connections(held),
             want: Amount::of_connections(want),
             budgets,
@@ -152,15 +155,15 @@ fn reread(ledger: &Ledger) -> Ledger {
 
 proptest! {
     #[test]
-    fn every_step_keeps_the_laws_and_reports_its_changes(commands in commands()) {
+    fn every_step_keeps_the_invariants_and_reports_its_changes(commands in commands()) {
         let mut ledger = Ledger::default();
         for (index, command) in (1u64..).zip(&commands) {
             let before = ledger.clone();
             let (receipt, changes) = ledger.apply(index, command);
-            prop_assert_eq!(laws::broken(&ledger), None);
-            let is_lawful = laws::step_is_lawful(&before, command, &receipt, &ledger);
+            prop_assert_eq!(invariants::broken(&ledger), None);
+            let is_lawful = invariants::step_is_lawful(&before, command, &receipt, &ledger);
             prop_assert!(is_lawful, "{command:?} {receipt:?}");
-            prop_assert!(laws::changes_tell_the_step(&before, &changes, &ledger), "{command:?} {changes:?}");
+            prop_assert!(invariants::changes_tell_the_step(&before, &changes, &ledger), "{command:?} {changes:?}");
         }
     }
 
@@ -268,13 +271,13 @@ fn removal_needs_a_drained_member_or_a_dead_one_and_never_the_last() {
 }
 
 #[test]
-fn a_tenant_never_gets_more_than_the_cluster_has() {
+fn a_named_budget_never_gets_more_than_the_cluster_has() {
     let mut ledger = founded();
-    let tenant: Option<Tenant> = Some("acme".parse().unwrap());
-    let set = |connections| Command::SetLimit { tenant: tenant.clone(), connections };
+    let budget_name: Option<BudgetName> = Some("acme".parse().unwrap());
+    let set = |connections| Command::SetLimit { budget_name: budget_name.clone(), connections };
     assert_eq!(ledger.apply(3, &set(Some(100_000))).0, Receipt::Done);
     assert!(matches!(ledger.apply(4, &set(Some(100_001))).0, Receipt::Refused(Reason::AboveCluster { .. })));
-    let lower = Command::SetLimit { tenant: None, connections: Some(99_999) };
+    let lower = Command::SetLimit { budget_name: None, connections: Some(99_999) };
     assert!(matches!(ledger.apply(5, &lower).0, Receipt::Refused(Reason::AboveCluster { .. })));
     assert_eq!(ledger.apply(6, &set(None)).0, Receipt::Done);
     assert_eq!(ledger.apply(7, &lower).0, Receipt::Done);
@@ -330,19 +333,19 @@ fn a_command_is_written_in_the_oldest_format_that_has_it() {
 }
 
 #[test]
-fn a_command_for_one_member_copies_no_tenant() {
+fn a_command_for_one_member_copies_no_named_budget() {
     let mut ledger = founded();
-    let tenant: Option<Tenant> = Some("acme".parse().unwrap());
-    ledger.apply(3, &Command::SetLimit { tenant: tenant.clone(), connections: Some(5) });
+    let budget_name: Option<BudgetName> = Some("acme".parse().unwrap());
+    ledger.apply(3, &Command::SetLimit { budget_name: budget_name.clone(), connections: Some(5) });
     let before = ledger.clone();
     ledger.apply(4, &Command::SetDraining { node: 2, draining: true });
-    assert!(std::ptr::eq(before.tenant_limits(), ledger.tenant_limits()));
-    assert!(std::ptr::eq(before.tenant_budgets(), ledger.tenant_budgets()));
+    assert!(std::ptr::eq(before.named_limits(), ledger.named_limits()));
+    assert!(std::ptr::eq(before.named_budgets(), ledger.named_budgets()));
     assert!(!before.members()[&2].draining && ledger.members()[&2].draining, "a clone is not changed");
-    ledger.apply(5, &Command::SetLimit { tenant, connections: Some(6) });
-    assert!(std::ptr::eq(before.tenant_budgets(), ledger.tenant_budgets()));
+    ledger.apply(5, &Command::SetLimit { budget_name, connections: Some(6) });
+    assert!(std::ptr::eq(before.named_budgets(), ledger.named_budgets()));
     assert_eq!(
-        (before.tenant_limits().values().next(), ledger.tenant_limits().values().next()),
+        (before.named_limits().values().next(), ledger.named_limits().values().next()),
         (Some(&5), Some(&6))
     );
 }

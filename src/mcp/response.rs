@@ -8,7 +8,7 @@ use memchr::memmem::Finder;
 use super::raw_json::BorrowedObject;
 use super::{RawJson, RawObject, raw};
 
-/// `resultType` of a result with questions.
+/// `resultType` of a result with server requests.
 pub const INPUT_REQUIRED: &str = "input_required";
 
 /// Adds `resultType` (if missing) and `_meta["io.modelcontextprotocol/serverInfo"]` (always ours) to a modern
@@ -68,7 +68,7 @@ pub fn add_cache_meta(result: &RawJson, ttl_ms: u64, cache_scope: &str) -> RawJs
 /// other result.
 #[must_use]
 pub fn input_required(result: &RawJson) -> Option<RawObject> {
-    // Most results contain no questions.
+    // Most results contain no server requests.
     let members = result.get().contains(INPUT_REQUIRED).then(|| result.to_object().ok())??;
     (members.text("resultType").as_deref() == Some(INPUT_REQUIRED)).then_some(members)
 }

@@ -26,31 +26,31 @@ impl EncodedResponse {
         EncodedResponse { body, status: 200, error_code: None }
     }
 
-    pub(super) fn fault(id: &Id, fault: &RpcError) -> EncodedResponse {
-        EncodedResponse { body: encode_error(id, fault), status: fault.status, error_code: Some(fault.code) }
+    pub(super) fn error(id: &Id, error: &RpcError) -> EncodedResponse {
+        EncodedResponse { body: encode_error(id, error), status: error.status, error_code: Some(error.code) }
     }
 }
 
-/// A message that is not served: the error, and the id for the answer.
+/// A message that is not served: the error, and the id for the response.
 #[derive(Debug)]
 pub struct Rejected {
     /// The request's id where it could be read.
     pub id: Option<Id>,
     /// Why.
-    pub fault: RpcError,
+    pub error: RpcError,
 }
 
 impl Rejected {
     /// About the request `id`.
     #[must_use]
-    pub fn of(id: &Id, fault: RpcError) -> Rejected {
-        Rejected { id: Some(id.clone()), fault }
+    pub fn of(id: &Id, error: RpcError) -> Rejected {
+        Rejected { id: Some(id.clone()), error }
     }
 
     /// A short name of the reason, for counters.
     #[must_use]
     pub fn reason(&self) -> &'static str {
-        match (Refusal::by_code(self.fault.code), self.fault.status) {
+        match (Refusal::by_code(self.error.code), self.error.status) {
             (Some(refusal), _) => refusal.name(),
             (None, 400) => "bad_request",
             (None, 404) => "not_found",
@@ -62,25 +62,25 @@ impl Rejected {
         }
     }
 
-    /// The answer.
+    /// The response.
     #[must_use]
     pub fn outcome(&self) -> EncodedResponse {
         let body = match &self.id {
-            Some(id) => encode_error(id, &self.fault),
-            None => encode_error_without_id(&self.fault),
+            Some(id) => encode_error(id, &self.error),
+            None => encode_error_without_id(&self.error),
         };
-        EncodedResponse { body, status: self.fault.status, error_code: Some(self.fault.code) }
+        EncodedResponse { body, status: self.error.status, error_code: Some(self.error.code) }
     }
 }
 
 impl From<RpcError> for Rejected {
-    fn from(fault: RpcError) -> Rejected {
-        Rejected { id: None, fault }
+    fn from(error: RpcError) -> Rejected {
+        Rejected { id: None, error }
     }
 }
 
 impl From<(Option<Id>, RpcError)> for Rejected {
-    fn from((id, fault): (Option<Id>, RpcError)) -> Rejected {
-        Rejected { id, fault }
+    fn from((id, error): (Option<Id>, RpcError)) -> Rejected {
+        Rejected { id, error }
     }
 }

@@ -1,4 +1,4 @@
-//! Form of an answer: JSON or a stream of events, as the client takes it.
+//! Form of a response: JSON or a stream of events, as the client takes it.
 //!
 //! Clients should accept both forms, but many name only one. They get that one; messages that do not fit into
 //! it are omitted.
@@ -6,12 +6,12 @@
 use axum::response::Response;
 use http::{HeaderMap, header};
 
-use super::{HttpService, answer, sse};
+use super::{HttpService, response, sse};
 use crate::exchange::EncodedResponse;
 
 /// Forms that a client takes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum AnswerForm {
+pub(super) enum ResponseForm {
     /// Both: JSON if no message precedes the result.
     Either,
     /// Both, and rather a stream.
@@ -22,35 +22,35 @@ pub(super) enum AnswerForm {
     StreamOnly,
 }
 
-impl AnswerForm {
+impl ResponseForm {
     /// Forms by `Accept`; `None` if it takes neither.
-    pub(super) fn of(headers: &HeaderMap) -> Option<AnswerForm> {
+    pub(super) fn of(headers: &HeaderMap) -> Option<ResponseForm> {
         // Nearly all clients send exactly this.
         if headers.get(header::ACCEPT).is_some_and(|first| first == "application/json, text/event-stream") {
-            return Some(AnswerForm::Either);
+            return Some(ResponseForm::Either);
         }
         let (json, stream) = (takes(headers, "application", "json"), takes(headers, "text", "event-stream"));
         match (json, stream) {
-            (true, true) if prefers_stream(headers) => Some(AnswerForm::RatherStream),
-            (true, true) => Some(AnswerForm::Either),
-            (true, false) => Some(AnswerForm::JsonOnly),
-            (false, true) => Some(AnswerForm::StreamOnly),
+            (true, true) if prefers_stream(headers) => Some(ResponseForm::RatherStream),
+            (true, true) => Some(ResponseForm::Either),
+            (true, false) => Some(ResponseForm::JsonOnly),
+            (false, true) => Some(ResponseForm::StreamOnly),
             (false, false) => None,
         }
     }
 }
 
-/// The answer to a request for which nothing was sent yet. An error with its own status stays JSON.
-pub(super) fn complete(service: &HttpService, outcome: EncodedResponse, form: AnswerForm) -> Response {
+/// The response to a request for which nothing was sent yet. An error with its own status stays JSON.
+pub(super) fn complete(service: &HttpService, outcome: EncodedResponse, form: ResponseForm) -> Response {
     let is_stream = match form {
-        AnswerForm::Either | AnswerForm::JsonOnly => false,
-        AnswerForm::RatherStream => outcome.error_code.is_none(),
-        AnswerForm::StreamOnly => outcome.status == 200,
+        ResponseForm::Either | ResponseForm::JsonOnly => false,
+        ResponseForm::RatherStream => outcome.error_code.is_none(),
+        ResponseForm::StreamOnly => outcome.status == 200,
     };
     if is_stream {
         return sse::complete(&[outcome.body]);
     }
-    answer::json(outcome, service.jitter())
+    response::json(outcome, service.jitter())
 }
 
 /// Whether the client accepts `kind/name`; a client without the header accepts everything (RFC 9110, section
@@ -72,8 +72,8 @@ pub(super) fn takes(headers: &HeaderMap, kind: &str, name: &str) -> bool {
 /// first.
 fn prefers_stream(headers: &HeaderMap) -> bool {
     let (mut stream, mut json) = (None, None);
-    for (place, (range, weight)) in ranges(headers).enumerate() {
-        let rank = (weight, std::cmp::Reverse(place));
+    for (index, (range, weight)) in ranges(headers).enumerate() {
+        let rank = (weight, std::cmp::Reverse(index));
         if range.eq_ignore_ascii_case("text/event-stream") {
             stream = stream.or(Some(rank));
         } else if range.eq_ignore_ascii_case("application/json") {

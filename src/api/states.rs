@@ -15,7 +15,7 @@ pub enum Health {
     Ok,
     /// The group decides, but a member is silent or missing, or a disk or a link has a problem.
     Degraded,
-    /// No majority answers, so nothing can be decided.
+    /// No majority responds, so nothing can be decided.
     #[serde(rename = "no quorum")]
     NoQuorum,
     /// A state of another version; empty if there is none.
@@ -26,7 +26,7 @@ pub enum Health {
 /// Right of a member to vote.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
-pub enum Standing {
+pub enum MemberRole {
     /// Votes.
     Voter,
     /// Follows without a vote.
@@ -36,7 +36,7 @@ pub enum Standing {
     Other(String),
 }
 
-/// Part that a node takes in its group now.
+/// Role in the Raft group now.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
 pub enum State {
@@ -56,9 +56,9 @@ pub enum State {
     Failed,
     /// A follower that an operator has drained.
     Draining,
-    /// Does not answer the leader.
+    /// Does not respond to the leader.
     Unreachable,
-    /// Has sent nothing to the node that answers for three intervals (`monitor.sync_interval_ms`).
+    /// Has sent nothing to the responding node for three intervals (`monitor.sync_interval_ms`).
     Gone,
     /// Cannot be determined while the cluster has no leader.
     Unknown,
@@ -67,11 +67,11 @@ pub enum State {
     Other(String),
 }
 
-impl Standing {
+impl MemberRole {
     /// Standing of a member that votes or does not.
     #[must_use]
-    pub fn of(votes: bool) -> Standing {
-        if votes { Standing::Voter } else { Standing::Learner }
+    pub fn of(votes: bool) -> MemberRole {
+        if votes { MemberRole::Voter } else { MemberRole::Learner }
     }
 }
 
@@ -95,9 +95,9 @@ impl Default for Health {
     }
 }
 
-impl Default for Standing {
-    fn default() -> Standing {
-        Standing::Other(String::new())
+impl Default for MemberRole {
+    fn default() -> MemberRole {
+        MemberRole::Other(String::new())
     }
 }
 
@@ -115,7 +115,7 @@ impl fmt::Display for Health {
     }
 }
 
-impl fmt::Display for Standing {
+impl fmt::Display for MemberRole {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         self.serialize(f)
     }

@@ -1,22 +1,22 @@
-//! Laws: conditions that hold in every state that the ledger can reach.
+//! Invariants: conditions that hold in every state that the ledger can reach.
 //!
 //! They are functions, so that property tests, simulations and `debug_assert` in `apply` check the same
-//! conditions. A law never changes anything.
+//! conditions. An invariant never changes anything.
 
 use std::collections::BTreeMap;
 
-use crate::budgets::{Portion, WHOLE};
+use crate::budgets::{Fraction, WHOLE};
 use crate::command::Command;
-use crate::id::Tenant;
+use crate::id::BudgetName;
 use crate::ledger::{Change, Ledger};
 use crate::receipt::Receipt;
 use crate::share::Share;
 
-/// The first law that `ledger` breaks, as text; `None` if all hold.
+/// The first invariant that `ledger` breaks, as text; `None` if all hold.
 #[must_use]
 pub fn broken(ledger: &Ledger) -> Option<&'static str> {
-    if !tenants_stay_within_the_cluster(ledger) {
-        return Some("a tenant's number is above the cluster's");
+    if !named_budgets_stay_within_the_cluster(ledger) {
+        return Some("a named budget's number is above the cluster's");
     }
     if !a_founded_group_has_members(ledger) {
         return Some("members and founding disagree");
@@ -28,15 +28,15 @@ pub fn broken(ledger: &Ledger) -> Option<&'static str> {
         return Some("a share has no member, no target above the limit, or numbers that do not fit");
     }
     if !budgets_are_divided(ledger) {
-        return Some("the parts of a budget are more than the whole");
+        return Some("the shares of a budget are more than the whole");
     }
     None
 }
 
-/// No tenant's slots are above the cluster's.
+/// No named budget's slots are above the cluster's.
 #[must_use]
-pub fn tenants_stay_within_the_cluster(ledger: &Ledger) -> bool {
-    ledger.tenant_limits().values().all(|slots| *slots <= ledger.limits().connections)
+pub fn named_budgets_stay_within_the_cluster(ledger: &Ledger) -> bool {
+    ledger.named_limits().values().all(|slots| *slots <= ledger.limits().connections)
 }
 
 /// A formed cluster has at least one member; a cluster that is not formed has none.
@@ -60,27 +60,30 @@ pub fn shares_are_in_order(ledger: &Ledger) -> bool {
     ledger.shares().iter().all(|(node, share)| {
         let is_recalled =
             share.orphan || share.away || share.granted.connections == 0 || share.target.is_some();
-        let keeps_its_own = share.kept <= share.granted.connections && (!share.orphan || share.kept == 0);
+        let keeps_its_own =
+            share.guaranteed <= share.granted.connections && (!share.orphan || share.guaranteed == 0);
         let is_below = share.target.is_none_or(|target| target < share.granted.connections);
         ledger.is_of_its_member(*node, share)
             && (is_recalled || !is_over)
             && keeps_its_own
             && is_below
-            && share.session <= share.renewed_at
+            && share.lease_id <= share.renewed_at
     })
 }
 
-/// The parts of each budget are at most the whole, and nodes keep no more than they hold.
+/// The shares of each budget are at most the whole, and nodes keep no more than they hold.
 #[must_use]
 pub fn budgets_are_divided(ledger: &Ledger) -> bool {
-    let mut sums: BTreeMap<&Tenant, Portion> = BTreeMap::new();
-    let parts = ledger.shares().values().flat_map(|share| &share.budgets);
-    let is_kept_held = parts.clone().all(|(_, part)| part.kept.with(part.held, u32::min) == part.kept);
-    for (name, part) in parts {
+    let mut sums: BTreeMap<&BudgetName, Fraction> = BTreeMap::new();
+    let budget_shares = ledger.shares().values().flat_map(|share| &share.budgets);
+    let is_guarantee_held = budget_shares.clone().all(|(_, budget_share)| {
+        budget_share.guaranteed.with(budget_share.held, u32::min) == budget_share.guaranteed
+    });
+    for (name, budget_share) in budget_shares {
         let sum = sums.entry(name).or_default();
-        *sum = sum.with(part.held, u32::saturating_add);
+        *sum = sum.with(budget_share.held, u32::saturating_add);
     }
-    is_kept_held && sums.values().all(|sum| sum.rate.max(sum.burst) <= WHOLE)
+    is_guarantee_held && sums.values().all(|sum| sum.rate.max(sum.burst) <= WHOLE)
 }
 
 /// The sum of all grants is within the limit, or has not grown from `was_granted` while a lowered limit takes
@@ -90,28 +93,28 @@ pub fn sum_is_lawful(was_granted: u64, after: &Ledger) -> bool {
     after.granted() <= u64::from(after.limits().connections).max(was_granted)
 }
 
-/// Sessions, starts and renewal numbers only grow; only a renewal raises a grant; and what a node keeps
+/// Leases, starts and renewal numbers only grow; only a renewal raises a grant; and what a node keeps
 /// becomes less only when the node reports it.
 #[must_use]
 pub fn shares_step_is_lawful(before: &Ledger, command: &Command, after: &Ledger) -> bool {
     let of_before = |node| before.shares().get(node);
     let is_expired =
-        |new: &Share| matches!(command, Command::Expire { .. }) && new.granted.connections == new.kept;
+        |new: &Share| matches!(command, Command::Expire { .. }) && new.granted.connections == new.guaranteed;
     sum_is_lawful(before.granted(), after)
         && after.shares().iter().all(|(node, new)| {
             let Some(old) = of_before(node) else {
                 return matches!(command, Command::Open(_)) && new.granted.connections == 0;
             };
             let is_renewed = matches!(command, Command::Renew { .. }) && new.seq > old.seq;
-            if new.session == old.session {
+            if new.lease_id == old.lease_id {
                 new.instance == old.instance
                     && (new.orphan || !old.orphan)
                     && (is_renewed || new.renewed_at == old.renewed_at && new.seq == old.seq)
-                    && (is_renewed || new.kept == old.kept)
+                    && (is_renewed || new.guaranteed == old.guaranteed)
                     && (is_renewed || new.granted.connections == old.granted.connections || is_expired(new))
                     && (is_renewed || new.budgets == old.budgets || is_expired(new))
             } else {
-                new.session > old.session.max(old.renewed_at)
+                new.lease_id > old.lease_id.max(old.renewed_at)
                     && matches!(command, Command::Open(_))
                     && new.granted.connections <= old.granted.connections
                     && (old.orphan || new.start >= old.start)

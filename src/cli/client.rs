@@ -1,7 +1,7 @@
-//! Chooses the node to ask: the one named by the user, or every known node in turn until one answers.
+//! Chooses the node to ask: the one named by the user, or every known node in turn until one responds.
 //!
-//! Nodes of this machine are asked through their sockets. A refusal is an answer; only a node that does not
-//! answer is skipped.
+//! Nodes of this machine are asked through their sockets. A refusal is a response; only a node that does not
+//! respond is skipped.
 
 use std::collections::BTreeSet;
 use std::io::ErrorKind;
@@ -10,17 +10,17 @@ use std::path::{Path, PathBuf};
 
 use serde_json::Value;
 
-use crate::api::Complaint;
+use crate::api::ErrorBody;
 use crate::config::{Config, NODE_ID_MAX};
 
 use super::args::{AdminArgs, ClientArgs, ConfigArgs};
 use super::error::CliError;
-use super::http::{CallError, HttpAnswer, Way, send};
+use super::http::{CallError, Endpoint, HttpResponse, send};
 use super::paint;
 use super::private::Exposure;
 use super::settings;
 
-/// A node that might answer.
+/// A node that might respond.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(super) struct Candidate {
     /// Its number, where known.
@@ -125,19 +125,19 @@ fn by_number(url: &str) -> String {
     url.replacen("http://localhost:", "http://127.0.0.1:", 1)
 }
 
-/// Asks the candidates for a page, in turn, and returns the first answer with its URL.
-pub(super) async fn get(candidates: &[Candidate], path: &str) -> Result<(String, HttpAnswer), CliError> {
+/// Asks the candidates for a page, in turn, and returns the first response with its URL.
+pub(super) async fn get(candidates: &[Candidate], path: &str) -> Result<(String, HttpResponse), CliError> {
     let mut silent = Vec::new();
     for candidate in candidates {
         if let Some(dir) = &candidate.node_dir
-            && let Ok(answer) = send(Way::Socket(dir), path, None).await
+            && let Ok(response) = send(Endpoint::Socket(dir), path, None).await
         {
-            return Ok((candidate.url.clone(), answer));
+            return Ok((candidate.url.clone(), response));
         }
         // A user who may not use the socket can still read by HTTP.
-        match send(Way::Url(&candidate.url, None), path, None).await {
-            Ok(answer) => return Ok((candidate.url.clone(), answer)),
-            Err(CallError::Unreachable { url, why }) => silent.push((url, why)),
+        match send(Endpoint::Url(&candidate.url, None), path, None).await {
+            Ok(response) => return Ok((candidate.url.clone(), response)),
+            Err(CallError::Unreachable { url, reason }) => silent.push((url, reason)),
             Err(other) => return Err(other.into()),
         }
     }
@@ -151,18 +151,18 @@ pub(super) async fn operate(
     token_file: Option<&Path>,
     path: &str,
     body: Option<&Value>,
-) -> Result<(String, HttpAnswer), CliError> {
+) -> Result<(String, HttpResponse), CliError> {
     let mut silent = Vec::new();
     for Candidate { url, node_dir, .. } in candidates {
         let body = body.map(|body| body.to_string().into_bytes());
-        let answer = match (node_dir, token_file) {
-            (Some(dir), _) => send(Way::Socket(dir), path, body).await,
-            (None, Some(file)) => send(Way::Url(url, Some(&read_token(file)?)), path, body).await,
+        let response = match (node_dir, token_file) {
+            (Some(dir), _) => send(Endpoint::Socket(dir), path, body).await,
+            (None, Some(file)) => send(Endpoint::Url(url, Some(&read_token(file)?)), path, body).await,
             (None, None) => return Err(CliError::NeedsToken { url: url.clone() }),
         };
-        match answer {
-            Ok(answer) => return Ok((url.clone(), answer)),
-            Err(CallError::Unreachable { url, why }) => silent.push((url, why)),
+        match response {
+            Ok(response) => return Ok((url.clone(), response)),
+            Err(CallError::Unreachable { url, reason }) => silent.push((url, reason)),
             Err(other) => return Err(other.into()),
         }
     }
@@ -173,35 +173,35 @@ fn nobody(candidates: &[Candidate], silent: &[(String, String)]) -> CliError {
     let id = candidates.first().and_then(|candidate| candidate.id).unwrap_or(1);
     let tried = match silent {
         [] => "any known address".to_string(),
-        [(url, why)] => format!("{url} ({why})"),
-        [(url, why), rest @ ..] => format!("{url} ({why}), nor at {} more", rest.len()),
+        [(url, reason)] => format!("{url} ({reason})"),
+        [(url, reason), rest @ ..] => format!("{url} ({reason}), nor at {} more", rest.len()),
     };
     CliError::NoNode { tried, id }
 }
 
-/// The answer as JSON text if the node accepted; otherwise its reason.
-pub(super) fn accepted(url: &str, answer: &HttpAnswer) -> Result<Value, CliError> {
+/// The response as JSON text if the node accepted; otherwise its reason.
+pub(super) fn accepted(url: &str, response: &HttpResponse) -> Result<Value, CliError> {
     let refused =
-        |message| CliError::Refused { url: url.to_string(), status: answer.status.as_u16(), message };
-    if !answer.status.is_success() {
-        return Err(refused(complaint(&answer.body)));
+        |message| CliError::Refused { url: url.to_string(), status: response.status.as_u16(), message };
+    if !response.status.is_success() {
+        return Err(refused(error_message(&response.body)));
     }
-    if answer.body.is_empty() {
+    if response.body.is_empty() {
         return Ok(Value::Null);
     }
-    serde_json::from_slice(&answer.body).map_err(|error| {
+    serde_json::from_slice(&response.body).map_err(|error| {
         CliError::Call(CallError::Broken {
             url: url.to_string(),
-            why: format!("the answer is not JSON: {error}"),
+            reason: format!("the response is not JSON: {error}"),
         })
     })
 }
 
 /// The node's reason for a refusal: its message if it can be read, otherwise the start of the body.
-fn complaint(body: &[u8]) -> String {
+fn error_message(body: &[u8]) -> String {
     /// Enough to recognise a proxy's error page.
     const SHOWN_CHARS: usize = 200;
-    let said = serde_json::from_slice::<Complaint>(body).unwrap_or_default().into_text();
+    let said = serde_json::from_slice::<ErrorBody>(body).unwrap_or_default().into_text();
     if !said.is_empty() {
         return paint::printable(&said);
     }
@@ -298,10 +298,10 @@ mod tests {
 
     #[test]
     fn a_refusal_is_printed_with_the_nodes_own_reason() {
-        assert_eq!(complaint(br#"{"error":"no such node"}"#), "no such node");
-        assert_eq!(complaint(br#"{"error":{"code":1,"message":"no leader"}}"#), "no leader");
-        assert_eq!(complaint(b"<html>"), "<html>");
-        assert_eq!(complaint(b""), "no reason given");
+        assert_eq!(error_message(br#"{"error":"no such node"}"#), "no such node");
+        assert_eq!(error_message(br#"{"error":{"code":1,"message":"no leader"}}"#), "no leader");
+        assert_eq!(error_message(b"<html>"), "<html>");
+        assert_eq!(error_message(b""), "no reason given");
     }
 
     #[test]
@@ -329,7 +329,7 @@ mod tests {
         assert_eq!(
             error,
             format!(
-                "no node answers at {url} (connection refused), nor at 1 more. \
+                "no node responds at {url} (connection refused), nor at 1 more. \
                  To start one: erlmcp-node start --id 7"
             )
         );

@@ -18,7 +18,7 @@ const FILE: &str = "share.json";
 
 /// The file in a node's data directory.
 #[derive(Debug, Clone)]
-pub struct KeptFile {
+pub struct GuaranteeFile {
     dir: PathBuf,
     incarnation: Incarnation,
 }
@@ -26,14 +26,15 @@ pub struct KeptFile {
 #[derive(Serialize, Deserialize)]
 struct Content {
     incarnation: Incarnation,
-    kept: u32,
+    #[serde(rename = "kept")]
+    guaranteed: u32,
 }
 
-impl KeptFile {
+impl GuaranteeFile {
     /// The file of this life of the node.
     #[must_use]
-    pub fn new(dir: &Path, incarnation: Incarnation) -> KeptFile {
-        KeptFile { dir: dir.to_owned(), incarnation }
+    pub fn new(dir: &Path, incarnation: Incarnation) -> GuaranteeFile {
+        GuaranteeFile { dir: dir.to_owned(), incarnation }
     }
 
     /// Connections that the process before kept. To be read once the data directory is locked.
@@ -41,15 +42,17 @@ impl KeptFile {
     pub fn read(&self) -> u32 {
         let content = fs::read(self.dir.join(FILE)).ok();
         let content = content.and_then(|text| serde_json::from_slice::<Content>(&text).ok());
-        content.filter(|content| content.incarnation == self.incarnation).map_or(0, |content| content.kept)
+        content
+            .filter(|content| content.incarnation == self.incarnation)
+            .map_or(0, |content| content.guaranteed)
     }
 
-    /// Writes `kept`, durably.
+    /// Writes `guaranteed`, durably.
     ///
     /// # Errors
     /// The system's own; the file then has the old or the new content.
-    pub fn write(&self, kept: u32) -> io::Result<()> {
-        let text = serde_json::to_vec(&Content { incarnation: self.incarnation, kept })?;
+    pub fn write(&self, guaranteed: u32) -> io::Result<()> {
+        let text = serde_json::to_vec(&Content { incarnation: self.incarnation, guaranteed })?;
         replace_file(&self.dir, FILE, &text)
     }
 }
@@ -62,16 +65,16 @@ mod tests {
     fn the_number_is_valid_only_for_the_same_incarnation() {
         let dir = tempfile::tempdir().unwrap();
         let (first, second) = (Incarnation::new(1), Incarnation::new(2));
-        let file = KeptFile::new(dir.path(), first);
+        let file = GuaranteeFile::new(dir.path(), first);
         assert_eq!(file.read(), 0);
         file.write(7).unwrap();
         file.write(9).unwrap();
         assert_eq!(file.read(), 9);
-        assert_eq!(KeptFile::new(dir.path(), second).read(), 0);
+        assert_eq!(GuaranteeFile::new(dir.path(), second).read(), 0);
         for unreadable in ["{", r#"{"incarnation":"00000000000000000000000000000001","session":7}"#] {
             fs::write(dir.path().join(FILE), unreadable).unwrap();
             assert_eq!(file.read(), 0, "{unreadable}");
         }
-        assert!(KeptFile::new(&dir.path().join("none"), first).write(1).is_err());
+        assert!(GuaranteeFile::new(&dir.path().join("none"), first).write(1).is_err());
     }
 }

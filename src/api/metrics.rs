@@ -1,4 +1,4 @@
-//! The figures of one node: clients, messages, latencies, limits.
+//! The metrics of one node: clients, messages, latencies, limits.
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -7,7 +7,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::telemetry::metrics::Durations;
 
-/// Connections of clients, counted by the node that answers.
+/// Connections of clients, counted by the responding node.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct Connections {
@@ -16,7 +16,7 @@ pub struct Connections {
     /// Open on this node at most, by its share of the limit.
     pub limit_here: Option<u64>,
     /// Connections of `limit_here` that this node keeps without contact to the cluster.
-    pub kept_here: Option<u64>,
+    pub guaranteed_here: Option<u64>,
     /// Milliseconds until the rest of the share ends unless it is renewed; `None` if it has ended.
     pub share_ends_in_ms: Option<u64>,
     /// Open in the whole cluster at most, by the ledger.
@@ -35,8 +35,8 @@ pub struct Serving {
     /// Sessions open now.
     pub sessions: Option<u64>,
     /// Sessions ended since the start to free slots or memory for new ones.
-    pub sessions_displaced: Option<u64>,
-    /// Running calls; open listening streams do not count.
+    pub sessions_evicted: Option<u64>,
+    /// Calls in flight; open listening streams do not count.
     pub calls: Option<u64>,
     /// Messages refused since the node's start, by reason: beyond a bound or a budget, or no message at all.
     pub refused: BTreeMap<String, u64>,
@@ -52,8 +52,8 @@ pub struct Throughput {
     pub messages_in: Option<u64>,
     /// Sent since the start.
     pub messages_out: Option<u64>,
-    /// Requests answered with a fault since the start.
-    pub faults: Option<u64>,
+    /// Requests that ended in an error since the start.
+    pub errors: Option<u64>,
     /// Received and sent per second, over the last second.
     pub messages_per_second_1s: Option<f64>,
     /// Average over the last ten seconds.
@@ -62,7 +62,7 @@ pub struct Throughput {
     pub messages_per_second_1m: Option<f64>,
 }
 
-/// Percentiles of the time to answer a request since the start, in milliseconds; 0 without any request.
+/// Percentiles of the time to respond to a request since the start, in milliseconds; 0 without any request.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Serialize, Deserialize)]
 #[serde(default)]
 #[allow(missing_docs, reason = "the names say it")]
@@ -105,7 +105,7 @@ impl fmt::Display for Connections {
         let Some(here) = self.here else { return Ok(()) };
         write!(f, "{here} on this node")?;
         if let Some(quota) = self.limit_here {
-            write!(f, " with a quota of {quota}")?;
+            write!(f, " with a share of {quota}")?;
         }
         if let Some(limit) = self.cluster_limit {
             write!(f, ", cluster limit {limit}")?;
@@ -120,7 +120,7 @@ fn write_refused(f: &mut fmt::Formatter<'_>, by_reason: &BTreeMap<String, u64>) 
     if refused == 0 {
         return Ok(());
     }
-    let reasons: Vec<_> = by_reason.iter().map(|(why, count)| format!("{why} {count}")).collect();
+    let reasons: Vec<_> = by_reason.iter().map(|(reason, count)| format!("{reason} {count}")).collect();
     write!(f, "; {refused} refused ({})", reasons.join(", "))
 }
 
@@ -128,9 +128,9 @@ impl fmt::Display for Serving {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let (Some(sessions), Some(calls)) = (self.sessions, self.calls) else { return Ok(()) };
         let s = |count| if count == 1 { "" } else { "s" };
-        write!(f, "{sessions} session{}, {calls} running call{} on this node", s(sessions), s(calls))?;
-        if let Some(displaced @ 1..) = self.sessions_displaced {
-            write!(f, "; {displaced} ended to make room")?;
+        write!(f, "{sessions} session{}, {calls} call{} in flight on this node", s(sessions), s(calls))?;
+        if let Some(evicted @ 1..) = self.sessions_evicted {
+            write!(f, "; {evicted} evicted")?;
         }
         write_refused(f, &self.refused)
     }

@@ -1,4 +1,4 @@
-"""A tool of the older protocol era asks its user, and the clients of the newer one answer at any node."""
+"""A tool of the older protocol era asks its user, and the clients of the newer one respond at any node."""
 
 import json
 import os
@@ -33,7 +33,7 @@ def send(url, tool, arguments, **members):
     return answer["result"]
 
 
-def test_a_client_answers_at_another_node_than_the_one_that_asked(new_cluster, tmp_path):
+def test_a_client_responds_at_another_node_than_the_one_that_asked(new_cluster, tmp_path):
     cluster = new_cluster(config=config(tmp_path, f'command = "{sys.executable}"\nargs = ["{FAKE}", "--eras", "legacy"]'))
     cluster.script("start")
     for node in cluster.ids():
@@ -80,7 +80,7 @@ def sdk_server():
 
 def test_calls_whose_clients_do_not_come_back_are_cancelled_and_take_nothing(new_node, tmp_path, sdk_server):
     # One address may have half of all requests.
-    gateway = f"[gateway]\nparked_ms = 3000\nqueue_requests_max = {2 * LEFT + 50}"
+    gateway = f"[gateway]\ninput_timeout_ms = 3000\nqueue_requests_max = {2 * LEFT + 50}"
     node = new_node(config=config(tmp_path, f'url = "{sdk_server}"\n{gateway}'))
     node.init()
     node.start().wait_ready()
@@ -95,7 +95,7 @@ def test_calls_whose_clients_do_not_come_back_are_cancelled_and_take_nothing(new
             results = list(pool.map(lambda _: send(node.url, "old__greet", {}), range(count)))
         assert all(result["resultType"] == "input_required" for result in results)
 
-    running = lambda: json.loads(request(f"{node.url}/cluster/status")[2])["upstreams"][0]["running"]
+    running = lambda: json.loads(request(f"{node.url}/cluster/status")[2])["upstreams"][0]["in_flight"]
     leave(20)
     before = memory_mb()
     leave(LEFT)

@@ -1,4 +1,4 @@
-//! Answers that are not streams.
+//! Responses that are not streams.
 
 use std::convert::Infallible;
 
@@ -17,7 +17,7 @@ pub(super) const SESSION_ID: HeaderName = HeaderName::from_static("mcp-session-i
 
 const JSON: HeaderValue = HeaderValue::from_static("application/json");
 
-/// A JSON-RPC response as the whole answer. `jitter` spreads the time after which refused clients return.
+/// A JSON-RPC response as the whole response. `jitter` spreads the time after which refused clients return.
 pub(super) fn json(outcome: EncodedResponse, jitter: u64) -> Response {
     let retry_after_s = matches!(outcome.status, 429 | 503)
         .then(|| Refusal::ConnectionsFull.retry_after_s(jitter).max(wait_s(&outcome.body).unwrap_or(0)));
@@ -36,7 +36,7 @@ pub(super) fn json(outcome: EncodedResponse, jitter: u64) -> Response {
     response
 }
 
-/// A result as the whole answer. Its parts are not copied.
+/// A result as the whole response. Its parts are not copied.
 pub(super) fn json_parts(parts: [Bytes; 3]) -> Response {
     let length: usize = parts.iter().map(Bytes::len).sum();
     let mut response = Response::new(Body::from_stream(stream::iter(parts.map(Ok::<_, Infallible>))));
@@ -46,24 +46,24 @@ pub(super) fn json_parts(parts: [Bytes; 3]) -> Response {
 
 /// Seconds until the request may succeed, if the error says so in `data.retryAfterMs`.
 fn wait_s(body: &[u8]) -> Option<u64> {
-    let answer: serde_json::Value = serde_json::from_slice(body).ok()?;
-    Some(answer.pointer("/error/data/retryAfterMs")?.as_u64()?.div_ceil(1_000))
+    let response: serde_json::Value = serde_json::from_slice(body).ok()?;
+    Some(response.pointer("/error/data/retryAfterMs")?.as_u64()?.div_ceil(1_000))
 }
 
-/// The answers to a batch as one.
-pub(super) fn array(answers: &[Bytes]) -> Bytes {
-    [b"[".as_slice(), &answers.join(b",".as_slice()), b"]"].concat().into()
+/// The responses to a batch as one.
+pub(super) fn array(responses: &[Bytes]) -> Bytes {
+    [b"[".as_slice(), &responses.join(b",".as_slice()), b"]"].concat().into()
 }
 
-/// A fault without the id of any request.
-pub(super) fn fault(fault: RpcError) -> Response {
-    json(Rejected::from(fault).outcome(), 0)
+/// An error without the id of any request.
+pub(super) fn error(error: RpcError) -> Response {
+    json(Rejected::from(error).outcome(), 0)
 }
 
 /// A refusal without the id of any request.
 pub(super) fn refusal(refusal: Refusal, jitter: u64) -> Response {
-    let fault = RpcError::from(refusal);
-    json(Rejected::from(fault).outcome(), jitter)
+    let error = RpcError::from(refusal);
+    json(Rejected::from(error).outcome(), jitter)
 }
 
 /// A status without a body.
@@ -73,7 +73,7 @@ pub(super) fn empty(status: StatusCode) -> Response {
     response
 }
 
-/// Lets the connection end with this answer.
+/// Lets the connection end with this response.
 pub(super) fn close(response: &mut Response) {
     response.headers_mut().insert(header::CONNECTION, HeaderValue::from_static("close"));
 }

@@ -1,9 +1,9 @@
-//! The table of all figures. `/metrics`, the messages between nodes, the answers under `/cluster` and
+//! The table of all metrics. `/metrics`, the messages between nodes, the responses under `/cluster` and
 //! `docs/metrics.md` are made from it.
 
 use std::fmt::Write as _;
 
-/// Behaviour of a figure.
+/// Behaviour of a metric.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Kind {
     /// Only grows, from 0 at the start of the node. Its name in Prometheus ends with `_total`.
@@ -16,12 +16,12 @@ pub enum Kind {
     Duration,
 }
 
-/// Declares all figures, by group: help text, constant, kind, label if it has one, and name.
-macro_rules! figures {
+/// Declares all metrics, by group: help text, constant, kind, label if it has one, and name.
+macro_rules! metrics {
     ($($(#[doc = $about:literal])+ $group:ident {
-        $($(#[doc = $help:literal])+ $figure:ident: $kind:ident $(by $label:literal)? = $name:literal;)+
+        $($(#[doc = $help:literal])+ $metric:ident: $kind:ident $(by $label:literal)? = $name:literal;)+
     })+) => {
-        /// Figures about one subject.
+        /// Metrics about one subject.
         #[derive(Debug, Clone, Copy, PartialEq, Eq)]
         pub enum Group {
             $($(#[doc = $about])+ $group,)+
@@ -38,44 +38,44 @@ macro_rules! figures {
             }
         }
 
-        /// A figure of the node.
+        /// A metric of the node.
         #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-        pub enum Figure {
-            $($($(#[doc = $help])+ $figure,)+)+
+        pub enum Metric {
+            $($($(#[doc = $help])+ $metric,)+)+
         }
 
-        impl Figure {
-            /// Every figure, in the order of its declaration.
-            pub const ALL: &[Figure] = &[$($(Figure::$figure),+),+];
+        impl Metric {
+            /// Every metric, in the order of its declaration.
+            pub const ALL: &[Metric] = &[$($(Metric::$metric),+),+];
 
             /// Its name in Prometheus, without `_total`.
             #[must_use]
             pub const fn name(self) -> &'static str {
-                match self { $($(Figure::$figure => $name),+),+ }
+                match self { $($(Metric::$metric => $name),+),+ }
             }
 
             /// Its behaviour.
             #[must_use]
             pub const fn kind(self) -> Kind {
-                match self { $($(Figure::$figure => Kind::$kind),+),+ }
+                match self { $($(Metric::$metric => Kind::$kind),+),+ }
             }
 
             /// The name of its label, if there is a value for each of several things.
             #[must_use]
             pub const fn label(self) -> Option<&'static str> {
-                match self { $($(Figure::$figure => first(&[$($label)?])),+),+ }
+                match self { $($(Metric::$metric => first(&[$($label)?])),+),+ }
             }
 
             /// Its group.
             #[must_use]
             pub const fn group(self) -> Group {
-                match self { $($(Figure::$figure => Group::$group),+),+ }
+                match self { $($(Metric::$metric => Group::$group),+),+ }
             }
 
             /// Its meaning, as one sentence without a full stop.
             #[must_use]
             pub fn help(self) -> &'static str {
-                match self { $($(Figure::$figure => concat!($($help),+).trim()),+),+ }
+                match self { $($(Metric::$metric => concat!($($help),+).trim()),+),+ }
             }
         }
     };
@@ -88,8 +88,8 @@ const fn first(labels: &[&'static str]) -> Option<&'static str> {
     }
 }
 
-// A figure whose name ends with `_seconds` is counted in microseconds.
-figures! {
+// A metric whose name ends with `_seconds` is counted in microseconds.
+metrics! {
     /// Messages of clients
     Messages {
         /// Messages received from clients
@@ -98,14 +98,14 @@ figures! {
         MessagesSent: Counter = "erlmcp_messages_sent";
         /// Messages refused before they were served, by reason
         MessagesRefused: Counter by "reason" = "erlmcp_messages_refused";
-        /// Requests answered with an error, by JSON-RPC code; tool_error is a result with isError
+        /// Requests that ended in an error, by JSON-RPC code; tool_error is a result with isError
         RequestsFailed: Counter by "error_type" = "erlmcp_requests_failed";
-        /// Calls that are running; open event streams do not count
-        CallsRunning: Gauge = "erlmcp_calls_running";
+        /// Calls in flight; open event streams do not count
+        CallsInFlight: Gauge = "erlmcp_calls_in_flight";
     }
-    /// Times to answer clients
+    /// Latency of requests
     Latency {
-        /// Time from a client's request to its answer, by method
+        /// Time from a client's request to its response, by method
         RequestDuration: Duration by "mcp_method_name" = "mcp_server_operation_duration_seconds";
     }
     /// Tools
@@ -123,50 +123,50 @@ figures! {
         ConnectionsAccepted: Counter by "transport" = "erlmcp_connections_accepted";
         /// Client connections refused, by reason
         ConnectionsRefused: Counter by "reason" = "erlmcp_connections_refused";
-        /// Client connections that the node may hold now, by its part of the cluster's limit
+        /// Client connections that the node may hold now, by its share of the cluster's limit
         ConnectionsLimit: Gauge = "erlmcp_connections_limit";
         /// Client connections that all nodes together may hold
         ClusterConnectionsLimit: State = "erlmcp_cluster_connections_limit";
-        /// Time until the node must have renewed its part of the limit; 0 if there is nothing to renew
+        /// Time until the node must have renewed its share of the limit; 0 if there is nothing to renew
         ConnectionsLimitExpires: State = "erlmcp_connections_limit_expires_seconds";
         /// Sessions of clients that are open
         SessionsOpen: Gauge = "erlmcp_sessions_open";
         /// Sessions of clients opened
         SessionsOpened: Counter = "erlmcp_sessions_opened";
-        /// Sessions that were ended to make room for others
-        SessionsDisplaced: Counter = "erlmcp_sessions_displaced";
+        /// Sessions that were evicted
+        SessionsEvicted: Counter = "erlmcp_sessions_evicted";
     }
     /// Upstream servers
     Upstreams {
-        /// Time that an upstream takes to answer a request
+        /// Time that an upstream takes to respond to a request
         UpstreamDuration: Duration by "upstream" = "mcp_client_operation_duration_seconds";
         /// Whether the node can use an upstream: 1, or 0 after a failure; the sum is a number of nodes
         UpstreamUp: Gauge by "upstream" = "erlmcp_upstream_up";
         /// Requests for an upstream
         UpstreamCalls: Counter by "upstream" = "erlmcp_upstream_calls";
-        /// Requests for an upstream that it did not answer: it was down, full or too slow
+        /// Requests for an upstream that got no response: it was down, full or too slow
         UpstreamCallsFailed: Counter by "upstream" = "erlmcp_upstream_calls_failed";
-        /// Requests running at an upstream
-        UpstreamCallsRunning: Gauge by "upstream" = "erlmcp_upstream_calls_running";
+        /// Requests in flight at an upstream
+        UpstreamCallsInFlight: Gauge by "upstream" = "erlmcp_upstream_calls_in_flight";
         /// Restarts of an upstream after a failure
         UpstreamRestarts: Counter by "upstream" = "erlmcp_upstream_restarts";
         /// Messages of an upstream that were not valid, or too long
         UpstreamInvalid: Counter by "upstream" = "erlmcp_upstream_messages_invalid";
-        /// Answers of an upstream to no running request
-        UpstreamUnasked: Counter by "upstream" = "erlmcp_upstream_answers_unexpected";
+        /// Responses of an upstream to no running request
+        UpstreamUnexpected: Counter by "upstream" = "erlmcp_upstream_responses_unexpected";
         /// Notifications of an upstream that reached no client
         UpstreamDropped: Counter by "upstream" = "erlmcp_upstream_notifications_dropped";
         /// Messages of an upstream dropped because their client could not be determined
         UpstreamUnowned: Counter by "upstream" = "erlmcp_upstream_messages_without_client";
-        /// Sessions at an upstream that were ended to make room for others
-        UpstreamDisplaced: Counter by "upstream" = "erlmcp_upstream_sessions_displaced";
+        /// Sessions at an upstream that were evicted
+        UpstreamEvicted: Counter by "upstream" = "erlmcp_upstream_sessions_evicted";
     }
     /// The cluster, as one node sees it
     Cluster {
         /// Members of the cluster
         Nodes: State = "erlmcp_nodes";
-        /// Members that have sent no figures to the node for three intervals
-        NodesGone: State = "erlmcp_nodes_gone";
+        /// Members that have sent no metrics to the node for three intervals
+        NodesUnreachable: State = "erlmcp_nodes_unreachable";
         /// Whether the node is ready for new clients: 1 or 0
         Ready: State = "erlmcp_ready";
         /// Whether the node has contact with a leader that has a majority: 1 or 0
@@ -211,7 +211,7 @@ figures! {
         BuildInfo: Gauge by "version" = "erlmcp_build_info";
         /// Start of the node, since 1970
         StartTime: State = "process_start_time_seconds";
-        /// Processor time used
+        /// CPU time used
         CpuTime: Counter = "process_cpu_seconds";
         /// Memory in use
         Memory: Gauge = "process_resident_memory_bytes";
@@ -234,26 +234,26 @@ OpenTelemetry conventions for MCP. A metric with a label has one series for each
 there are more than 200 of them, the others are counted together as `_OTHER`; so are unknown methods and \
 error codes.
 
-<!-- Written by `ERLMCP_REWRITE=1 cargo test --test config_files` from src/telemetry/metrics/figure.rs. -->
+<!-- Written by `ERLMCP_REWRITE=1 cargo test --test config_files` from src/telemetry/metrics/metric.rs. -->
 ";
 
-impl Figure {
+impl Metric {
     /// Whether its values are microseconds, which are written as seconds.
     #[must_use]
     pub fn is_time(self) -> bool {
         self.name().ends_with("_seconds")
     }
 
-    /// `docs/metrics.md`: a table of all figures for each group.
+    /// `docs/metrics.md`: a table of all metrics for each group.
     #[must_use]
     pub fn document() -> String {
         let mut page = String::from(ABOUT);
         for group in Group::ALL {
             let _ = writeln!(page, "\n## {}\n| name | label | meaning |\n|---|---|---|", group.about());
-            for figure in Figure::ALL.iter().filter(|figure| figure.group() == *group) {
-                let total = if figure.kind() == Kind::Counter { "_total" } else { "" };
-                let label = figure.label().map(|label| format!("`{label}`")).unwrap_or_default();
-                let _ = writeln!(page, "| `{}{total}` | {label} | {}. |", figure.name(), figure.help());
+            for metric in Metric::ALL.iter().filter(|metric| metric.group() == *group) {
+                let total = if metric.kind() == Kind::Counter { "_total" } else { "" };
+                let label = metric.label().map(|label| format!("`{label}`")).unwrap_or_default();
+                let _ = writeln!(page, "| `{}{total}` | {label} | {}. |", metric.name(), metric.help());
             }
         }
         page

@@ -1,8 +1,9 @@
-//! Room for newcomers at a node whose share is used up: idle connections leave for them, used ones never do.
+//! Eviction for new clients at a node whose share is used up: idle connections leave for them, used ones
+//! never do.
 
 use std::time::Duration;
 
-use erlmcp::telemetry::metrics::Figure;
+use erlmcp::telemetry::metrics::Metric;
 use tokio::time::sleep;
 
 use crate::fake::until;
@@ -23,7 +24,7 @@ async fn served(server: &Server) -> Wire {
 async fn small() -> Server {
     Server::with(|config| {
         config.http.connections_max = PLACES;
-        config.connections.make_room_idle_ms = IDLE_MS;
+        config.connections.evict_idle_ms = IDLE_MS;
         // No timeout frees a slot while the test waits.
         (config.http.first_message_timeout_ms, config.http.header_timeout_ms) = (600_000, 600_000);
     })
@@ -48,20 +49,20 @@ async fn the_longest_idle_connection_is_closed_for_a_new_client() {
     for kept in [&mut first, &mut third, &mut newcomer] {
         assert_eq!(kept.post(&[], &initialize("2025-11-25")).await.status, 200);
     }
-    until("three connections", || server.total(Figure::ConnectionsOpen) == u64::from(PLACES)).await;
+    until("three connections", || server.total(Metric::ConnectionsOpen) == u64::from(PLACES)).await;
 }
 
 #[tokio::test]
 async fn a_connection_that_is_not_idle_for_long_enough_is_not_closed() {
     let server = Server::with(|config| {
         config.http.connections_max = 1;
-        config.connections.make_room_idle_ms = 3_600_000;
+        config.connections.evict_idle_ms = 3_600_000;
     })
     .await;
     let mut used = served(&server).await;
     age().await;
     let refused = server.wire().await.post(&[], &initialize("2025-11-25")).await;
-    assert_eq!(refused.fault(), (503, 50_301));
+    assert_eq!(refused.error(), (503, 50_301));
     assert_eq!(used.post(&[], &initialize("2025-11-25")).await.status, 200);
 }
 
@@ -71,7 +72,7 @@ async fn a_connection_that_listens_is_not_closed() {
     let mut sessions = Vec::new();
     for _ in 1..PLACES {
         sessions.push(server.session().await);
-        until("its connection is closed", || server.total(Figure::ConnectionsOpen) == 0).await;
+        until("its connection is closed", || server.total(Metric::ConnectionsOpen) == 0).await;
     }
     let mut listening = Vec::new();
     for session in sessions {
@@ -84,7 +85,7 @@ async fn a_connection_that_listens_is_not_closed() {
     age().await;
     let _newcomer = served(&server).await;
     used.closed().await;
-    assert_eq!(server.total(Figure::ConnectionsOpen), u64::from(PLACES), "those that listen are still there");
+    assert_eq!(server.total(Metric::ConnectionsOpen), u64::from(PLACES), "those that listen are still there");
 }
 
 #[tokio::test]
@@ -101,5 +102,5 @@ async fn new_clients_that_arrive_together_each_get_a_slot() {
         wire.closed().await;
     }
     assert_eq!(newcomers.len(), PLACES as usize);
-    assert_eq!(server.total(Figure::ConnectionsOpen), u64::from(PLACES));
+    assert_eq!(server.total(Metric::ConnectionsOpen), u64::from(PLACES));
 }

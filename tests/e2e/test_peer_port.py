@@ -61,7 +61,7 @@ def test_a_crowd_of_silent_connections_on_every_peer_port_does_not_prevent_an_el
             crowd.stopped.set()
         for crowd in crowds:
             crowd.join(TIMEOUT)
-    assert all(counts["strangers"] > CROWD / 2 for counts in turned_away.values()), turned_away
+    assert all(counts["unauthenticated"] > CROWD / 2 for counts in turned_away.values()), turned_away
     stranger = request(f"http://127.0.0.1:{cluster.base + 1121 + others[0] - 1}/peer/v2/hello", b"", method="POST")
     assert stranger[0] == 401, stranger
     wait_for("it is counted", lambda: cluster.status(others[0])["peer_port"]["unproven"] > 0)

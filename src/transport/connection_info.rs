@@ -6,7 +6,7 @@ use crate::net::Admitted;
 
 /// The sender of a request. Handlers of routes find it in the request's extensions.
 #[derive(Clone)]
-pub(super) struct Link {
+pub(super) struct ConnectionInfo {
     /// The client's address, which a trusted proxy may have reported.
     pub(super) client: IpAddr,
     /// `None` if the connection was refused, and may only finish calls at a node that stops.

@@ -1,4 +1,4 @@
-//! Answers and refusals as common servers write them.
+//! Responses and refusals as common servers write them.
 
 use std::str::FromStr;
 use std::sync::atomic::{AtomicUsize, Ordering};
@@ -50,8 +50,8 @@ async fn a_refused_call_runs_once_and_the_client_reads_the_refusal() {
     let (upstreams, provider) = start_one(at(&server));
     let client = Client::legacy();
     for (calls, status) in (1..).zip(["409", "404", "400"]) {
-        let answer = client.call(&provider, "echo", &json!({ "status": status }).to_string()).await;
-        assert_eq!(answer.outcome.unwrap_err().message, "this session has paid already", "{status}");
+        let reply = client.call(&provider, "echo", &json!({ "status": status }).to_string()).await;
+        assert_eq!(reply.outcome.unwrap_err().message, "this session has paid already", "{status}");
         assert_eq!(SEEN.load(Ordering::Relaxed), calls, "{status}");
     }
     upstreams.stop().await;
@@ -105,7 +105,7 @@ async fn events_that_are_no_messages_do_not_end_a_call() {
 }
 
 #[tokio::test]
-async fn media_types_compare_without_case_and_any_success_is_an_answer() {
+async fn media_types_compare_without_case_and_any_success_is_a_response() {
     a_call_works(|_, _, response| typed("Text/Event-Stream; Charset=UTF-8", format!("data: {response}\n\n")))
         .await;
     a_call_works(|_, _, response| {
@@ -116,7 +116,7 @@ async fn media_types_compare_without_case_and_any_success_is_an_answer() {
 }
 
 #[tokio::test]
-async fn an_answer_may_have_a_text_as_id_a_byte_order_mark_or_be_a_batch_of_one() {
+async fn a_response_may_have_a_text_as_id_a_byte_order_mark_or_be_a_batch_of_one() {
     a_call_works(|_, request, response| {
         let mut response = response.clone();
         response["id"] = request["id"].to_string().into();
@@ -147,8 +147,8 @@ async fn a_redirect_within_the_origin_is_followed_and_another_names_its_target()
     )
     .await;
     let (upstreams, provider) = start_one(at(&server));
-    let answer = Client::legacy().call(&provider, "echo", "{}").await;
-    assert!(answer.fault().message.contains("https://other.example/mcp"), "{answer:?}");
+    let reply = Client::legacy().call(&provider, "echo", "{}").await;
+    assert!(reply.error().message.contains("https://other.example/mcp"), "{reply:?}");
     upstreams.stop().await;
 }
 
@@ -168,8 +168,8 @@ async fn a_result_that_is_too_long_names_the_key_that_bounds_it() {
         let mut options = at(&server);
         options.gateway.message_bytes_max = 4_096;
         let (upstreams, provider) = start_one(options);
-        let answer = Client::legacy().call(&provider, "echo", "{}").await;
-        let message = &answer.fault().message;
+        let reply = Client::legacy().call(&provider, "echo", "{}").await;
+        let message = &reply.error().message;
         assert!(message.contains("longer than 4096 bytes (gateway.message_bytes_max)"), "{message}");
         upstreams.stop().await;
     }
@@ -188,7 +188,7 @@ async fn sessions_work_behind_a_balancer_that_finds_them_by_cookies() {
 }
 
 #[tokio::test]
-async fn compressed_answers_are_read_and_an_unknown_compression_is_named() {
+async fn compressed_responses_are_read_and_an_unknown_compression_is_named() {
     a_call_works(|_, _, response| compressed("gzip", response, "application/json")).await;
     a_call_works(|_, _, response| compressed("deflate", response, "text/event-stream")).await;
     a_call_works(|_, _, response| compressed("br", response, "text/event-stream")).await;
@@ -199,8 +199,8 @@ async fn compressed_answers_are_read_and_an_unknown_compression_is_named() {
     };
     let server = quirky(quirk, GONE).await;
     let (upstreams, provider) = start_one(at(&server));
-    let answer = Client::legacy().call(&provider, "echo", "{}").await;
-    assert!(answer.fault().message.contains("compressed as \"zstd\""), "{answer:?}");
+    let reply = Client::legacy().call(&provider, "echo", "{}").await;
+    assert!(reply.error().message.contains("compressed as \"zstd\""), "{reply:?}");
     upstreams.stop().await;
 }
 
@@ -222,7 +222,7 @@ async fn json_as_python_and_php_write_it_is_read() {
 #[tokio::test]
 async fn an_error_without_an_id_answers_the_only_call_that_runs() {
     let (upstreams, provider) = start_one(with_quirk("null-errors"));
-    let answer = Client::legacy().call(&provider, "echo", "{}").await;
-    assert_eq!(answer.fault().message, "what was that?");
+    let reply = Client::legacy().call(&provider, "echo", "{}").await;
+    assert_eq!(reply.error().message, "what was that?");
     upstreams.stop().await;
 }

@@ -1,7 +1,7 @@
-//! Questions in the result of a modern request: only those that the client has declared to accept.
+//! Input requests in the result of a modern request: only those that the client has declared to accept.
 //!
-//! For the client, this node is the server, even if an upstream asks. A question that needs an undeclared
-//! capability must not reach the client.
+//! For the client, this node is the server, even if an upstream asks. An input request that needs an
+//! undeclared capability must not reach the client.
 
 use serde_json::{Map, Value};
 
@@ -12,13 +12,13 @@ use crate::mcp::{ClientCapabilities, Method, RawJson, RpcError, input_required};
 /// # Errors
 /// -32021 with every capability that is lacking.
 pub(super) fn check(result: RawJson, client: &ClientCapabilities) -> Result<RawJson, RpcError> {
-    let questions = input_required(&result).and_then(|asked| asked.object("inputRequests"));
-    let Some(questions) = questions else { return Ok(result) };
+    let input_requests = input_required(&result).and_then(|asked| asked.object("inputRequests"));
+    let Some(input_requests) = input_requests else { return Ok(result) };
     let mut lacking = Map::new();
-    for (_, question) in questions.iter() {
-        let Ok(question) = question.to_object() else { continue };
-        let method = Method::from(&*question.text("method").unwrap_or_default());
-        let params = question.object("params").unwrap_or_default();
+    for (_, input_request) in input_requests.iter() {
+        let Ok(input_request) = input_request.to_object() else { continue };
+        let method = Method::from(&*input_request.text("method").unwrap_or_default());
+        let params = input_request.object("params").unwrap_or_default();
         let mode = params.text("mode");
         if let Some(Value::Object(needs)) = client.lacks(&method, mode.as_deref()) {
             for (name, members) in needs {
@@ -45,27 +45,27 @@ mod tests {
     fn checked(client: &Value, result: &Value) -> Result<(), Value> {
         let client = ClientCapabilities::read(&raw(client)).unwrap();
         let checked = check(raw(result), &client);
-        checked.map(drop).map_err(|fault| {
-            assert_eq!((fault.code, fault.status), (-32_021, 400));
-            serde_json::from_str(fault.data.unwrap().get()).unwrap()
+        checked.map(drop).map_err(|error| {
+            assert_eq!((error.code, error.status), (-32_021, 400));
+            serde_json::from_str(error.data.unwrap().get()).unwrap()
         })
     }
 
     #[test]
-    fn an_upstreams_question_never_reaches_a_client_without_the_capability() {
+    fn an_upstreams_input_request_never_reaches_a_client_without_the_capability() {
         let form = json!({ "method": "elicitation/create", "params": { "message": "?" } });
         let page = json!({ "method": "elicitation/create", "params": { "mode": "url", "url": "a:b" } });
         let roots = json!({ "method": "roots/list" });
-        let asking = |requests: Value| json!({ "resultType": "input_required", "inputRequests": requests });
+        let shared = |requests: Value| json!({ "resultType": "input_required", "inputRequests": requests });
         let lacking = |needs: Value| Err(json!({ "requiredCapabilities": needs }));
-        let all = asking(json!({ "a": form, "b": page, "c": roots }));
+        let all = shared(json!({ "a": form, "b": page, "c": roots }));
         assert_eq!(checked(&json!({}), &all), lacking(json!({ "elicitation": { "url": {} }, "roots": {} })));
         assert_eq!(
             checked(&json!({ "elicitation": {} }), &all),
             lacking(json!({ "elicitation": { "url": {} }, "roots": {} }))
         );
         assert_eq!(checked(&json!({ "elicitation": { "form": {}, "url": {} }, "roots": {} }), &all), Ok(()));
-        assert_eq!(checked(&json!({ "elicitation": {} }), &asking(json!({ "a": form }))), Ok(()));
+        assert_eq!(checked(&json!({ "elicitation": {} }), &shared(json!({ "a": form }))), Ok(()));
         let waiting = json!({ "resultType": "input_required", "requestState": "s" });
         assert_eq!(checked(&json!({}), &waiting), Ok(()));
         let text = json!({ "content": [{ "text": "input_required" }], "inputRequests": { "a": form } });

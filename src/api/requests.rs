@@ -1,6 +1,6 @@
-//! Orders of an operator, the answers to them, and refusals.
+//! Admin requests, the responses to them, and refusals.
 //!
-//! An order is read strictly: half understood, it would do something else than was meant.
+//! An admin request is read strictly: half understood, it would do something else than was meant.
 
 use std::fmt;
 
@@ -40,17 +40,17 @@ pub struct Remove {
     pub now: bool,
 }
 
-/// Answer to [`Drain`].
+/// Response to [`Drain`].
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct Drained {
-    /// As ordered.
+    /// As requested.
     pub draining: bool,
-    /// As ordered.
+    /// As requested.
     pub node: u64,
 }
 
-/// Answer to [`Transfer`].
+/// Response to [`Transfer`].
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct Transferred {
@@ -58,11 +58,11 @@ pub struct Transferred {
     pub leader: u64,
 }
 
-/// Answer to [`Remove`].
+/// Response to [`Remove`].
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct Removed {
-    /// As ordered.
+    /// As requested.
     pub node: u64,
     /// Always true.
     pub removed: bool,
@@ -72,12 +72,12 @@ pub struct Removed {
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Reload {
-    /// Only answer what would change.
+    /// Only report what would change.
     #[serde(default)]
     pub dry_run: bool,
 }
 
-/// Answer to `POST /cluster/reload`: the changes of one node.
+/// Response to `POST /cluster/reload`: the changes of one node.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct Reloaded {
@@ -110,38 +110,38 @@ impl fmt::Display for Reloaded {
 /// Body of a refusal.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
-pub struct Complaint {
+pub struct ErrorBody {
     /// Why not, in one line.
-    pub error: ComplaintText,
+    pub error: ErrorText,
 }
 
 /// Text of a refusal: plain, or in an object as in JSON-RPC.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(untagged)]
 #[allow(missing_docs, reason = "the names say it")]
-pub enum ComplaintText {
+pub enum ErrorText {
     Text(String),
     Object { message: String },
 }
 
-impl Complaint {
-    /// A refusal because of `why`.
+impl ErrorBody {
+    /// A refusal because of `reason`.
     #[must_use]
-    pub fn new(why: &str) -> Complaint {
-        Complaint { error: ComplaintText::Text(why.to_owned()) }
+    pub fn new(reason: &str) -> ErrorBody {
+        ErrorBody { error: ErrorText::Text(reason.to_owned()) }
     }
 
     /// The text, however it was wrapped.
     #[must_use]
     pub fn into_text(self) -> String {
         match self.error {
-            ComplaintText::Text(text) | ComplaintText::Object { message: text } => text,
+            ErrorText::Text(text) | ErrorText::Object { message: text } => text,
         }
     }
 }
 
-impl Default for ComplaintText {
-    fn default() -> ComplaintText {
-        ComplaintText::Text(String::new())
+impl Default for ErrorText {
+    fn default() -> ErrorText {
+        ErrorText::Text(String::new())
     }
 }

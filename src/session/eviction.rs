@@ -51,7 +51,7 @@ impl Holders {
 
     pub(super) fn insert(&mut self, session: Arc<Session>, kept: Arc<HolderBytes>) {
         let address = kept.address;
-        let key = (session.place.queued_ms.load(Ordering::Relaxed), session.place.number);
+        let key = (session.position.queued_ms.load(Ordering::Relaxed), session.position.number);
         let holder = self
             .by_address
             .entry(address)
@@ -65,7 +65,7 @@ impl Holders {
         let address = session.address();
         let Some(holder) = self.by_address.get_mut(&address) else { return };
         let count = holder.queue.len();
-        let key = (session.place.queued_ms.load(Ordering::Relaxed), session.place.number);
+        let key = (session.position.queued_ms.load(Ordering::Relaxed), session.position.number);
         if holder.queue.remove(&key).is_none() {
             return;
         }
@@ -78,7 +78,7 @@ impl Holders {
     }
 
     /// The session that has to go; `None` if the address that holds most has none that is idle.
-    pub(super) fn first_to_go(&mut self, shortage: Shortage, now_ms: u64) -> Option<Arc<Session>> {
+    pub(super) fn next_to_evict(&mut self, shortage: Shortage, now_ms: u64) -> Option<Arc<Session>> {
         let address = match shortage {
             Shortage::Sessions => self.by_count.last()?.1,
             Shortage::Bytes => {
@@ -92,7 +92,7 @@ impl Holders {
             // A busy session moves behind all that were used until now.
             let idle_since_ms = session.idle_since_ms();
             let used_ms = idle_since_ms.unwrap_or(now_ms + 1).max(key.0);
-            session.place.queued_ms.store(used_ms, Ordering::Relaxed);
+            session.position.queued_ms.store(used_ms, Ordering::Relaxed);
             holder.queue.insert((used_ms, key.1), session.clone());
             if idle_since_ms.is_some() && used_ms == key.0 {
                 return Some(session);
@@ -128,7 +128,7 @@ mod tests {
     }
 
     fn goes(sessions: &Sessions, shortage: Shortage, now_ms: u64) -> Option<Arc<str>> {
-        sessions.first_to_go(shortage, now_ms).map(|session| session.id().clone())
+        sessions.next_to_evict(shortage, now_ms).map(|session| session.id().clone())
     }
 
     #[test]

@@ -1,5 +1,5 @@
-//! Body of an answer on its way to the client. Large parts wait in small pieces and count towards
-//! `http.answers_bytes_max`, so clients that do not read cannot use up the memory.
+//! Body of a response on its way to the client. Large parts wait in small pieces and count towards
+//! `http.responses_bytes_max`, so clients that do not read cannot use up the memory.
 
 use std::net::IpAddr;
 use std::pin::Pin;
@@ -14,31 +14,31 @@ use tokio_util::task::AbortOnDropHandle;
 use super::body_budget::{BodyBudget, ChargedBody};
 use crate::net::{Activity, Serving};
 
-/// Part of an answer that is handed to the connection at once, in bytes. Smaller answers are not counted.
+/// Part of a response that is handed to the connection at once, in bytes. Smaller responses are not counted.
 const PIECE_BYTES: usize = 64 * 1024;
 
-/// An answer, which keeps its request running until it is sent.
-pub(super) struct AnswerBody {
+/// A response, which keeps its request running until it is sent.
+pub(super) struct ResponseBody {
     body: Body,
     serving: Serving,
     budget: BodyBudget,
     address: IpAddr,
     /// Pieces of a large part that are still to be sent.
     rest: Bytes,
-    charged: Option<HeldAnswer>,
+    charged: Option<HeldResponse>,
 }
 
-/// Memory of an answer until it is sent.
-pub(super) type HeldAnswer = (ChargedBody, AbortOnDropHandle<()>);
+/// Memory of a response until it is sent.
+pub(super) type HeldResponse = (ChargedBody, AbortOnDropHandle<()>);
 
-/// Counts `bytes` for the client at `address`; `None` if they are few. If the memory for answers is used up,
-/// the client with the highest use loses its connection with the oldest one.
+/// Counts `bytes` for the client at `address`; `None` if they are few. If the memory for responses is used
+/// up, the client with the highest use loses its connection with the oldest one.
 pub(super) fn hold(
     budget: &BodyBudget,
     address: IpAddr,
     connection: &Arc<Activity>,
     bytes: usize,
-) -> Option<HeldAnswer> {
+) -> Option<HeldResponse> {
     if bytes <= PIECE_BYTES {
         return None;
     }
@@ -46,21 +46,21 @@ pub(super) fn hold(
     let (give_up, connection) = (charged.give_up().clone(), connection.clone());
     let watch = tokio::spawn(async move {
         give_up.cancelled().await;
-        let why = "its client reads too slowly (http.answers_bytes_max)";
-        tracing::info!(%address, bytes, why, "closed a connection");
+        let reason = "its client reads too slowly (http.responses_bytes_max)";
+        tracing::info!(%address, bytes, reason, "closed a connection");
         connection.cut();
     });
     charged.charge(bytes);
     Some((charged, AbortOnDropHandle::new(watch)))
 }
 
-impl AnswerBody {
-    pub(super) fn new(body: Body, serving: Serving, budget: BodyBudget, address: IpAddr) -> AnswerBody {
-        AnswerBody { body, serving, budget, address, rest: Bytes::new(), charged: None }
+impl ResponseBody {
+    pub(super) fn new(body: Body, serving: Serving, budget: BodyBudget, address: IpAddr) -> ResponseBody {
+        ResponseBody { body, serving, budget, address, rest: Bytes::new(), charged: None }
     }
 }
 
-impl http_body::Body for AnswerBody {
+impl http_body::Body for ResponseBody {
     type Data = Bytes;
     type Error = axum::Error;
 
