@@ -2,7 +2,7 @@
 groups:
   - name: erlmcp
     rules:
-      - alert: ErlmcpNodeGone
+      - alert: ErlmcpNodeUnreachable
         expr: max by (job) (erlmcp_nodes_unreachable) > 0
         for: 1m
         annotations:

@@ -21,7 +21,7 @@ tests:
       - {series: 'process_open_fds{job="erlmcp",instance="a"}', values: 700x60}
       - {series: 'process_max_fds{job="erlmcp",instance="a"}', values: 1000x60}
     alert_rule_test:
-      - {eval_time: 20m, alertname: ErlmcpNodeGone}
+      - {eval_time: 20m, alertname: ErlmcpNodeUnreachable}
       - {eval_time: 20m, alertname: ErlmcpNoLeader}
       - {eval_time: 20m, alertname: ErlmcpConnectionsNearLimit}
       - {eval_time: 20m, alertname: ErlmcpRefusesClients}
@@ -36,9 +36,9 @@ tests:
       - {series: 'erlmcp_nodes_unreachable{job="erlmcp",instance="a"}', values: 1x20}
       - {series: 'erlmcp_nodes_unreachable{job="erlmcp",instance="b"}', values: 0x20}
     alert_rule_test:
-      - {eval_time: 30s, alertname: ErlmcpNodeGone}
+      - {eval_time: 30s, alertname: ErlmcpNodeUnreachable}
       - eval_time: 2m
-        alertname: ErlmcpNodeGone
+        alertname: ErlmcpNodeUnreachable
         exp_alerts:
           - exp_labels: {job: erlmcp}
             exp_annotations:

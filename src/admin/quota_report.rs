@@ -17,7 +17,7 @@ pub(super) fn report(ledger: &Ledger, renewed_ago_ms: &BTreeMap<u64, u64>) -> Qu
     let of_node = |node: u64| NodeShare {
         node,
         name: ledger.members().get(&node).map(|member| member.name.clone()).filter(|name| !name.is_empty()),
-        state: state(ledger, node).to_owned(),
+        share_state: state(ledger, node).to_owned(),
         ..shares.get(&node).map_or_else(no_share, |share| {
             let ago_ms = renewed_ago_ms.get(&node).copied();
             row(ledger, node, share, ago_ms)

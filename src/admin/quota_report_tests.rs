@@ -109,7 +109,7 @@ fn without_shares_every_member_is_listed_with_zero() {
     let said = report(&log.ledger, &BTreeMap::new());
     let sums = (said.granted, said.in_use, said.free, said.is_over);
     assert_eq!(sums, (Some(0), Some(0), Some(PLENTY.into()), Some(false)));
-    let names = said.nodes.iter().map(|node| (node.node, node.name.as_deref(), node.state.as_str()));
+    let names = said.nodes.iter().map(|node| (node.node, node.name.as_deref(), node.share_state.as_str()));
     assert_eq!(names.collect::<Vec<_>>(), [(1, Some("one"), "none"), (2, None, "none")]);
     assert!(said.to_string().starts_with("limit 1000000, not divided among nodes yet; lease 30 s"), "{said}");
     let said = report(&Ledger::default(), &BTreeMap::new());
@@ -143,12 +143,12 @@ fn the_end_of_a_share_is_shown_if_its_renewal_was_seen_and_it_ends() {
 #[test]
 fn states_are_those_of_share_and_member() {
     let mut log = Log::of(1000, [300, 200]);
-    assert_eq!(log.node(1).state, "live");
+    assert_eq!(log.node(1).share_state, "live");
     log.drain(2, true);
-    assert_eq!(log.node(2).state, "draining");
+    assert_eq!(log.node(2).share_state, "draining");
     log.apply(Command::RemoveMember { node: 2, incarnation: None, dead: true, now: false });
     let orphan = log.node(2);
-    assert_eq!((orphan.state.as_str(), orphan.granted, orphan.reason), ("orphan", Some(200), None));
+    assert_eq!((orphan.share_state.as_str(), orphan.granted, orphan.reason), ("orphan", Some(200), None));
 }
 
 #[test]

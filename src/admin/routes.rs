@@ -54,12 +54,12 @@ impl Admin {
 async fn refuse_foreign(State(admin): State<Arc<Admin>>, request: Request, next: Next) -> Response {
     // No page can reach the operator's socket.
     let is_owner = request.extensions().get::<ByOwner>().is_some();
-    if is_owner || admin.host_check.check(request.uri(), request.headers()).is_ok() {
-        return next.run(request).await;
+    match admin.host_check.check(request.uri(), request.headers()) {
+        Err(foreign) if !is_owner => {
+            request::AdminRefusal(StatusCode::FORBIDDEN, foreign.to_string()).into_response()
+        }
+        _ => next.run(request).await,
     }
-    let reason =
-        "this Host or Origin is not allowed; allow it with http.allowed_hosts or http.allowed_origins";
-    request::AdminRefusal(StatusCode::FORBIDDEN, reason.to_owned()).into_response()
 }
 
 async fn status(State(admin): State<Arc<Admin>>) -> Json<Status> {

@@ -319,7 +319,7 @@ fn completed(peer: &PeerStatus, last_message: &LastMessage, of_leader: Option<&L
 fn peer_member(peer: &PeerStatus, leader: Option<u64>, is_silent: bool) -> Member {
     let state = match peer {
         // A node of an older version sends no metrics.
-        _ if is_silent && peer.healthy != Some(true) => State::Gone,
+        _ if is_silent && peer.healthy != Some(true) => State::Unreachable,
         _ if leader == Some(peer.id) => State::Leader,
         _ if peer.healthy == Some(false) => State::Unreachable,
         // Without a leader, a node has contact with voting nodes only.
@@ -342,7 +342,7 @@ fn peer_member(peer: &PeerStatus, leader: Option<u64>, is_silent: bool) -> Membe
 }
 
 fn health(replica: &ReplicaStatus, members: &[Member], problems: &[String]) -> Health {
-    let is_silent = |member: &Member| matches!(member.state, State::Gone | State::Unreachable);
+    let is_silent = |member: &Member| matches!(member.state, State::Unreachable);
     if !replica.quorum_ok {
         Health::NoQuorum
     } else if members.iter().any(is_silent) || !replica.formation.complete || !problems.is_empty() {

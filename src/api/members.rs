@@ -56,7 +56,7 @@ impl Member {
 
     fn state_text(&self) -> String {
         match (&self.state, self.healthy) {
-            (State::Unreachable | State::Gone, _) => self.state.to_string(),
+            (State::Unreachable, _) => self.state.to_string(),
             (state, Some(false)) => format!("{state} (unhealthy)"),
             (state, _) if self.draining && *state != State::Draining => format!("{state}, draining"),
             (state, _) => state.to_string(),

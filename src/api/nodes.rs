@@ -38,7 +38,7 @@ pub struct Sums {
 pub struct NodeMetrics {
     /// Its id.
     pub node: u64,
-    /// Its state. A node that is `gone` has no metrics.
+    /// Its state. An unreachable node has no metrics.
     pub state: State,
     /// Milliseconds since its last message.
     pub last_contact_ms: Option<u64>,

@@ -6,6 +6,7 @@ use serde::{Deserialize, Serialize};
 
 use super::metrics::Quota;
 use super::since::since;
+use super::states::State;
 use crate::config::{Lease, Never};
 
 /// Response to `GET /cluster/quota`: the limits, and how the connections are shared out, as the responding
@@ -59,9 +60,11 @@ pub struct NodeShare {
     pub renewed_ago_ms: Option<u64>,
     /// Milliseconds until the leader may end the share, if it is not renewed; `None` is never, or not known.
     pub expires_in_ms: Option<u64>,
-    /// State: `live`, `away` (not renewed in time), `draining`, `orphan` (its member was removed), `none` (it
-    /// has no share).
-    pub state: String,
+    /// State of the node, as in the status.
+    pub state: State,
+    /// State of its share: `live`, `away` (not renewed in time), `draining`, `orphan` (its member was
+    /// removed), `none`.
+    pub share_state: String,
     /// The reason why it does not get what it requests; `None` if it needs nothing.
     pub reason: Option<String>,
 }
@@ -138,16 +141,19 @@ impl fmt::Display for QuotaReport {
 }
 
 impl NodeShare {
+    /// Number of the first columns of [`NodeShare::row`] that matter to every operator.
+    pub const MAIN_COLUMNS: usize = 4;
+
     /// The share as a row for people: every column with its text.
     #[must_use]
     pub fn row(&self) -> Vec<(&'static str, String)> {
         let name = self.name.as_ref().map(|name| format!(" {name}")).unwrap_or_default();
         vec![
             ("NODE", format!("{}{name}", self.node)),
-            ("STATE", self.state.clone()),
-            ("GRANTED", dash(self.granted)),
-            ("GUARANTEED", dash(self.guaranteed)),
+            ("STATE", self.state.to_string()),
+            ("LIMIT", dash(self.granted)),
             ("IN USE", dash(self.in_use)),
+            ("GUARANTEED", dash(self.guaranteed)),
             ("WANTED", dash(self.wanted)),
             ("CEILING", dash(self.ceiling)),
             ("TARGET", dash(self.target)),
@@ -161,7 +167,8 @@ impl NodeShare {
     /// Connections that a node keeps which is away, and the way to free them; `None` for any other node.
     #[must_use]
     pub fn away(&self) -> Option<String> {
-        let guaranteed = self.guaranteed.filter(|guaranteed| self.state == "away" && *guaranteed > 0)?;
+        let guaranteed =
+            self.guaranteed.filter(|guaranteed| self.share_state == "away" && *guaranteed > 0)?;
         let time = self.renewed_ago_ms.map(|ms| format!(" for {}", since(ms))).unwrap_or_default();
         Some(format!(
             "node {0} has been away{time} and keeps {guaranteed} connections; if it is lost for good: \
@@ -223,7 +230,7 @@ mod tests {
             r#""guaranteed_percent":100,"granted":250,"free":750,"in_use":10,"is_over":false,"#,
             r#""nodes":[{"node":1,"name":null,"granted":250,"guaranteed":200,"in_use":10,"wanted":60,"#,
             r#""ceiling":4000,"target":null,"lease_ms":30000,"renewed_ago_ms":1200,"#,
-            r#""expires_in_ms":29907,"state":"live","reason":null}]}"#
+            r#""expires_in_ms":29907,"state":"leader","share_state":"live","reason":null}]}"#
         );
         let report: QuotaReport = serde_json::from_str(text).unwrap();
         assert_eq!(serde_json::to_string(&report).unwrap(), text);

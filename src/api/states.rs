@@ -56,10 +56,9 @@ pub enum State {
     Failed,
     /// A follower that an operator has drained.
     Draining,
-    /// Does not respond to the leader.
+    /// Does not respond to the leader, or has sent no metrics to the responding node for three intervals
+    /// (`monitor.sync_interval_ms`).
     Unreachable,
-    /// Has sent nothing to the responding node for three intervals (`monitor.sync_interval_ms`).
-    Gone,
     /// Cannot be determined while the cluster has no leader.
     Unknown,
     /// A state of another version; empty if there is none.

@@ -129,7 +129,7 @@ impl Status {
             lines.push(("", format!("{more} more do not work, see: erlmcp-node upstream list")));
         }
         lines.extend(self.problems.iter().map(|line| ("problem", line.clone())));
-        lines.extend(self.differences.iter().map(|line| ("differs", line.clone())));
+        lines.extend(self.differences.iter().map(|line| ("warning", line.clone())));
         lines.retain(|(_, text)| !text.is_empty());
         lines
     }

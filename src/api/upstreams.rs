@@ -114,9 +114,9 @@ impl Upstream {
             self.eras.iter().any(|era| era == "legacy"),
             self.eras.iter().any(|era| era == "modern"),
         ) {
-            (true, true) => "old and new",
-            (true, false) => "old",
-            (false, true) => "new",
+            (true, true) => "legacy, modern",
+            (true, false) => "legacy",
+            (false, true) => "modern",
             (false, false) => "-",
         };
         // A node of an older version sends its own metrics alone.

@@ -9,15 +9,21 @@ use http::{HeaderMap, HeaderValue, Uri, header};
 
 use crate::config::ServiceConfig;
 
+/// The longest DNS name (RFC 1035). An error repeats no more of a request.
+const NAME_BYTES_MAX: usize = 253;
+
 /// The request is for another host, or from a page of another origin.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum OriginError {
-    /// `Host` is missing, not allowed, or different from the host of the request.
-    #[error("Host is missing, not allowed (http.allowed_hosts), or different from the host of the request")]
-    Host,
-    /// `Origin` is not allowed.
-    #[error("this Origin is not allowed (http.allowed_origins)")]
-    Origin,
+    /// The request names no host, or several.
+    #[error("the request must name exactly one host in its Host header")]
+    NoHost,
+    /// The host, here without its port, is not allowed.
+    #[error("host {0:?} is not allowed; add it to http.allowed_hosts")]
+    Host(String),
+    /// `Origin` is not allowed, or is given twice.
+    #[error("origin {0:?} is not allowed; add it to http.allowed_origins")]
+    Origin(String),
 }
 
 /// The allow-lists. Loopback, with any port, is always on both.
@@ -65,8 +71,9 @@ impl HostCheck {
         };
         // Two names in one request: a proxy may have checked the other one.
         let is_one = |host: &str| target.is_none_or(|target| is_same_host(target, host));
-        if !host.is_some_and(|host| self.allows_host(host) && is_one(host)) {
-            return Err(OriginError::Host);
+        let host = host.filter(|host| is_one(host)).ok_or(OriginError::NoHost)?;
+        if !self.allows_host(host) {
+            return Err(OriginError::Host(shortened(without_port(host).unwrap_or(host).as_bytes())));
         }
         let mut origins = headers.get_all(header::ORIGIN).iter();
         match (origins.next(), origins.next()) {
@@ -74,7 +81,7 @@ impl HostCheck {
             (Some(origin), None) if origin.to_str().is_ok_and(|text| self.allows_origin(text)) => {
                 Ok(Some(origin.clone()))
             }
-            _ => Err(OriginError::Origin),
+            (Some(origin), _) => Err(OriginError::Origin(shortened(origin.as_bytes()))),
         }
     }
 
@@ -92,6 +99,11 @@ impl HostCheck {
         let host = origin.strip_prefix("http://").or_else(|| origin.strip_prefix("https://"));
         host.and_then(without_port).is_some_and(is_loopback)
     }
+}
+
+/// A name from a request, for an error text.
+fn shortened(name: &[u8]) -> String {
+    String::from_utf8_lossy(&name[..name.len().min(NAME_BYTES_MAX)]).into_owned()
 }
 
 fn is_same_host(one: &str, other: &str) -> bool {
@@ -215,9 +227,15 @@ mod tests {
             "127.0.0.1]",
         ];
         for host in foreign {
-            assert_eq!(check(Some(host), None), Err(OriginError::Host), "{host}");
+            assert!(
+                matches!(check(Some(host), None), Err(OriginError::Host(_) | OriginError::NoHost)),
+                "{host}"
+            );
         }
-        assert_eq!(check(None, None), Err(OriginError::Host));
+        assert_eq!(check(None, None), Err(OriginError::NoHost));
+        let text = |host: &str| check(Some(host), None).unwrap_err().to_string();
+        assert_eq!(text("erlmcp:8080"), "host \"erlmcp\" is not allowed; add it to http.allowed_hosts");
+        assert!(text(&"x".repeat(60_000)).len() < 400);
     }
 
     #[test]
@@ -236,7 +254,11 @@ mod tests {
             "http://localhost.evil.com",
             "http://localhost@evil.com",
         ] {
-            assert_eq!(check(Some("localhost"), Some(origin)), Err(OriginError::Origin), "{origin}");
+            assert_eq!(
+                check(Some("localhost"), Some(origin)),
+                Err(OriginError::Origin(origin.into())),
+                "{origin}"
+            );
         }
     }
 
@@ -248,8 +270,8 @@ mod tests {
         assert_eq!(guard.check(&Uri::from_static("/"), &headers), Ok(None));
         headers.append(header::ORIGIN, "http://localhost".parse().unwrap());
         headers.append(header::ORIGIN, "http://localhost".parse().unwrap());
-        assert_eq!(guard.check(&Uri::from_static("/"), &headers), Err(OriginError::Origin));
+        assert!(matches!(guard.check(&Uri::from_static("/"), &headers), Err(OriginError::Origin(_))));
         headers.append(header::HOST, "localhost".parse().unwrap());
-        assert_eq!(guard.check(&Uri::from_static("/"), &headers), Err(OriginError::Host));
+        assert_eq!(guard.check(&Uri::from_static("/"), &headers), Err(OriginError::NoHost));
     }
 }

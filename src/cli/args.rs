@@ -157,7 +157,8 @@ pub(super) struct StartArgs {
 /// The node that a command asks.
 #[derive(Args, Clone, Debug, Default)]
 pub(super) struct ClientArgs {
-    /// URL of the node to ask [default: the first node of the configuration that responds]
+    /// URL of the node to ask, http:// or https:// [default: the first node of the configuration that
+    /// responds]
     #[arg(long, value_name = "URL", env = "ERLMCP_URL")]
     pub(super) url: Option<String>,
     /// Number of the node to ask
@@ -182,7 +183,7 @@ pub(super) struct StatusArgs {
 /// The node that carries out an operator's command, and the token for it.
 #[derive(Args, Clone, Debug, Default)]
 pub(super) struct AdminArgs {
-    /// URL of the node to ask [default: the first node of this machine that responds]
+    /// URL of the node to ask, http:// or https:// [default: the first node of this machine that responds]
     #[arg(long, value_name = "URL", env = "ERLMCP_URL")]
     pub(super) url: Option<String>,
     /// File with the admin token of a node of another machine
@@ -262,7 +263,7 @@ pub(super) struct SetBudgetArgs {
     /// Requests per second (s), minute (m), hour (h) or day (d), for example 5000/h
     #[arg(long, value_name = "N/UNIT")]
     pub(super) rate: Rate,
-    /// Requests at once after a pause [default: a tenth of the number in --rate]
+    /// Burst: requests allowed at once [default: a tenth of the number in --rate]
     #[arg(long, value_name = "N", value_parser = clap::value_parser!(u32).range(1..))]
     pub(super) burst: Option<u32>,
     #[command(flatten)]
@@ -301,8 +302,8 @@ pub(super) struct UnblockArgs {
 #[derive(Debug, Subcommand)]
 pub(super) enum QuotaCommand {
     /// Show the limit and how it is divided among the nodes
-    #[command(after_help = "Example: erlmcp-node quota show --json")]
-    Show(ClientArgs),
+    #[command(after_help = "Example: erlmcp-node quota show --verbose")]
+    Show(ShowQuotaArgs),
     /// Change the limit or how long nodes keep their share of it. Open connections stay open
     #[command(after_help = "Example: erlmcp-node quota set --connections 50000\n\
         If more connections are open than the new limit allows, none is closed: nodes refuse new ones until \
@@ -314,17 +315,26 @@ pub(super) enum QuotaCommand {
 }
 
 #[derive(Args, Debug)]
+pub(super) struct ShowQuotaArgs {
+    /// Also show the guaranteed share, the demand and the lease of each node
+    #[arg(long, short)]
+    pub(super) verbose: bool,
+    #[command(flatten)]
+    pub(super) client: ClientArgs,
+}
+
+#[derive(Args, Debug)]
 #[group(id = "limit", required = true, multiple = true)]
 #[group(args = ["connections", "lease_ms", "guaranteed_percent"])]
 pub(super) struct SetQuotaArgs {
-    /// Most connections of the whole cluster, 1 to 1000000000
+    /// Connection limit of the whole cluster, 1 to 1000000000
     #[arg(long, value_name = "N")]
     pub(super) connections: Option<u64>,
     /// How long a node without contact to the cluster may serve more than its guaranteed share: 3000 to
     /// 3600000 ms
     #[arg(long, value_name = "MS")]
     pub(super) lease_ms: Option<u64>,
-    /// Connections that a node always keeps, in percent of its even share of the limit: 0 to 6400
+    /// Guaranteed share of a node, in percent of its even share of the limit: 0 to 6400
     #[arg(long, value_name = "PERCENT")]
     pub(super) guaranteed_percent: Option<u64>,
     #[command(flatten)]
@@ -397,7 +407,7 @@ pub(super) struct DoctorArgs {
 
 #[derive(Args, Debug)]
 pub(super) struct HealthcheckArgs {
-    /// URL of the node to ask
+    /// URL of the node to ask, http:// or https://
     #[arg(long, value_name = "URL", env = "ERLMCP_URL")]
     pub(super) url: Option<String>,
     /// Number of the node to ask

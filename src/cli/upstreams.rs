@@ -1,11 +1,13 @@
 //! `upstream list` and `upstream test`, and notes on the configured upstreams for `config check`.
 
+use std::fmt::Write as _;
+
 use serde_json::json;
 
 use super::args::{AdminArgs, TestUpstreamArgs};
 use super::client;
 use super::error::CliError;
-use super::paint::{Grid, Paint, Tone, print};
+use super::paint::{Grid, Paint, Tone, print, printable};
 use super::settings;
 use super::status::page;
 use crate::api::{self, HealthState};
@@ -40,9 +42,11 @@ fn draw(all: &[api::Upstream], now_unix_ms: u64, paint: Paint) -> String {
         grid.row(one.row(now_unix_ms).into_iter().map(|(column, text)| (text, tone(column))).collect());
     }
     let mut page = grid.draw(paint);
-    if all.iter().any(|one| !one.missing.is_empty()) {
-        page += "\nAll clients can use these servers. A server that speaks only the old or the new protocol\n\
-                 gives no tasks to clients of the other.\n";
+    for one in all {
+        for (era, features) in &one.missing {
+            let note = format!("{era} clients cannot use the {} of {}", features.join(" and "), one.name);
+            let _ = writeln!(page, "{}", printable(&note));
+        }
     }
     page
 }

@@ -34,7 +34,7 @@ pub(crate) struct ConfigDrift(Arc<DriftInner>);
 struct DriftInner {
     own: Mutex<Option<Arc<Upstreams>>>,
     /// By node: since when it differs, in milliseconds of this node's clock, and how.
-    others: Mutex<BTreeMap<u64, (u64, String)>>,
+    others: Mutex<BTreeMap<u64, (u64, Vec<String>)>>,
 }
 
 impl ConfigDrift {
@@ -52,12 +52,14 @@ impl ConfigDrift {
         self.0.own.lock().as_ref().map(|upstreams| upstreams.fingerprints()).unwrap_or_default()
     }
 
-    /// A line for each node whose upstreams have differed for a while.
+    /// A line for each upstream that has differed on another node for a while.
     pub(crate) fn differences(&self) -> Vec<String> {
         let now_ms = clock::monotonic_ms();
         let others = self.0.others.lock();
         let lasting = others.iter().filter(|(_, (since_ms, _))| now_ms >= since_ms + REPORT_AFTER_MS);
-        lasting.map(|(node, (_, how))| format!("node {node} has other upstreams: {how}")).collect()
+        lasting
+            .flat_map(|(node, (_, how))| how.iter().map(move |how| format!("{how} on node {node}")))
+            .collect()
     }
 
     /// Compares `upstreams` with those of the other members until the node stops.
@@ -77,7 +79,7 @@ impl ConfigDrift {
                 let how = theirs.and_then(|theirs| difference(&self.fingerprints(), &theirs));
                 let mut others = self.0.others.lock();
                 match how {
-                    Some(how) => others.entry(node).or_insert((clock::monotonic_ms(), String::new())).1 = how,
+                    Some(how) => others.entry(node).or_insert((clock::monotonic_ms(), Vec::new())).1 = how,
                     None => drop(others.remove(&node)),
                 }
             }
@@ -86,15 +88,17 @@ impl ConfigDrift {
 }
 
 /// How `theirs` differ from `own`, in words.
-fn difference(own: &Fingerprints, theirs: &Fingerprints) -> Option<String> {
-    let missing =
-        own.keys().filter(|name| !theirs.contains_key(*name)).map(|name| format!("{name} is missing there"));
+fn difference(own: &Fingerprints, theirs: &Fingerprints) -> Option<Vec<String>> {
+    let missing = own
+        .keys()
+        .filter(|name| !theirs.contains_key(*name))
+        .map(|name| format!("upstream {name} is missing"));
     let more = theirs.iter().filter_map(|(name, print)| match own.get(name) {
-        None => Some(format!("{name} is only there")),
-        Some(own) => (own != print).then(|| format!("{name} has other settings there")),
+        None => Some(format!("upstream {name} is missing here, but exists")),
+        Some(own) => (own != print).then(|| format!("upstream {name} is configured differently")),
     });
     let all: Vec<String> = missing.chain(more).collect();
-    (!all.is_empty()).then(|| all.join(", "))
+    (!all.is_empty()).then_some(all)
 }
 
 #[cfg(test)]
@@ -109,6 +113,7 @@ mod tests {
         let own = prints(&[("a", "1"), ("b", "1"), ("c", "1")]);
         assert_eq!(difference(&own, &own), None);
         let how = difference(&own, &prints(&[("b", "2"), ("c", "1"), ("d", "1")])).unwrap();
-        assert_eq!(how, "a is missing there, b has other settings there, d is only there");
+        let wanted = ["a is missing", "b is configured differently", "d is missing here, but exists"];
+        assert_eq!(how, wanted.map(|text| format!("upstream {text}")));
     }
 }

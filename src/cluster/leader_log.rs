@@ -62,15 +62,7 @@ fn lost(view: &View, me: NodeId, is_start: bool) -> String {
              or use another --data-dir for a separate cluster. Until then this node {served}"
         );
     }
-    let served = match view.ledger.limits().lease_ms {
-        Some(ms) if guaranteed == 0 => format!("serves its clients for up to {} s", ms / 1000),
-        Some(ms) => {
-            format!("goes on serving its clients, after {} s at most {guaranteed} of them", ms / 1000)
-        }
-        None => "goes on serving its clients".to_owned(),
-    };
-    format!(
-        "no contact with a leader: too few of the {nodes} nodes of the cluster respond to this node. It \
-         {served}"
-    )
+    let limit = view.ledger.limits().lease_ms;
+    let limit = limit.map(|ms| format!("; in {} s its limit will be {guaranteed} connections", ms / 1000));
+    format!("the cluster has no majority. This node keeps serving{}", limit.unwrap_or_default())
 }

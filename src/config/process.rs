@@ -30,7 +30,7 @@ section! {
     Monitor: Default = "monitor";
 
     /// Interval at which a node sends its metrics to the others. After three missed intervals, status shows
-    /// the node as "gone".
+    /// the node as "unreachable".
     sync_interval_ms: u64 = 1000, 100..=60_000, "milliseconds";
 }
 

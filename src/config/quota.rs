@@ -22,8 +22,7 @@ section! {
     Quota: Default = "quota";
 
     /// Time for which a node without contact to the cluster keeps the connections above its guaranteed share.
-    /// Used only when the cluster is formed; later change it with `erlmcp-node quota set`. The word "never"
-    /// of earlier versions now means 30000 with `quota.guaranteed_percent` = 6400.
+    /// Used only when the cluster is formed; later change it with `erlmcp-node quota set`.
     lease_ms: Lease = 30_000,
         Kind::IntOr { min: LEASE_MS_MIN as i64, max: LEASE_MS_MAX as i64, word: "never" };
     /// Connections that a node keeps serving without contact to the cluster, in percent of its even share

@@ -8,7 +8,7 @@ use erlmcp_peer::{ClusterSecret, PeerRoutes};
 use erlmcp_raft::{NodeIdentity, ReplicaOptions, Timing};
 
 use super::Launch;
-use crate::config::{Config, FilesPlan, Lease, ServiceConfig};
+use crate::config::{Config, FilesPlan, Gateway, Lease, ServiceConfig};
 use crate::mcp::{RawJson, raw};
 use crate::util::memory::Memory;
 use crate::util::open_files::OpenFiles;
@@ -73,13 +73,10 @@ pub(super) fn files(config: &Config, open_files: OpenFiles) -> FilesPlan {
     let open_files = open_files.soft;
     let plan = FilesPlan::new(open_files, &sections.connections, &sections.gateway, &sections.upstream);
     if plan.is_lowered {
-        tracing::info!(
-            open_files,
-            requests = plan.gateway.queue_requests_max,
-            sessions = plan.gateway.sessions_max,
-            children = plan.gateway.processes_max,
-            "the limit on open files allows fewer requests and sessions for each upstream than the gateway \
-             keys"
+        let Gateway { queue_requests_max, sessions_max, processes_max, .. } = plan.gateway;
+        tracing::warn!(
+            "only {open_files} open files are allowed, so each upstream is limited to {queue_requests_max} \
+             requests, {sessions_max} sessions and {processes_max} processes. Raise LimitNOFILE"
         );
     }
     plan

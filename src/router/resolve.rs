@@ -35,10 +35,7 @@ impl Routes {
         let noun = kind.noun();
         if let Some((_, provider)) = not_listed().next() {
             let upstream = provider.name();
-            let text = format!(
-                "unknown {noun} {name:?}, but upstream {upstream:?}, which may have it, has not started \
-                 yet: try again soon"
-            );
+            let text = format!("upstream {upstream:?} is still starting; try again in a few seconds");
             let data = serde_json::json!({ "upstream": upstream, "mayHaveRun": false });
             return Err(RpcError::internal(text).with_data(&data));
         }

@@ -241,8 +241,8 @@ pub(super) fn stopping(service: &HttpService) -> Response {
 
 fn refuse_origin(service: &HttpService, foreign: &OriginError) -> Response {
     service.exchange.recorder().refused(match foreign {
-        OriginError::Host => "foreign_host",
-        OriginError::Origin => "foreign_origin",
+        OriginError::NoHost | OriginError::Host(_) => "foreign_host",
+        OriginError::Origin(_) => "foreign_origin",
     });
     response::error(RpcError::invalid_request(foreign.to_string()).with_status(403))
 }

@@ -23,8 +23,8 @@ use super::session_slots::SessionSlots;
 use crate::api::{HealthState, Upstream};
 use crate::mcp::refusal::Refusal;
 use crate::mcp::{
-    Caller, Era, Event, Method, Names, RawJson, RawObject, Request, Responder, RpcError, TaskName,
-    encode_notification,
+    Caller, Era, Event, Method, Names, RawJson, RawObject, Request, Responder, RpcError, TASKS_EXTENSION,
+    TaskName, encode_notification,
 };
 use crate::util::timer::Deadline;
 
@@ -324,7 +324,13 @@ impl UpstreamState {
         });
         let spoken: Vec<&str> =
             eras.iter().filter(|(_, era)| self.catalogs.era_support(*era)).map(|(name, _)| *name).collect();
-        let bridged = eras.iter().filter(|(name, _)| spoken.len() == 1 && !spoken.contains(name));
+        let has_tasks = |era| {
+            let capabilities = &self.catalogs.newest(era).capabilities.0;
+            let extensions = capabilities.object("extensions").unwrap_or_default();
+            capabilities.present("tasks").or(extensions.present(TASKS_EXTENSION)).is_some()
+        };
+        let loses_tasks = spoken.len() == 1 && eras.iter().any(|(_, era)| has_tasks(*era));
+        let bridged = eras.iter().filter(|(name, _)| loses_tasks && !spoken.contains(name));
         let missing = bridged.map(|(name, _)| ((*name).to_owned(), NOT_BRIDGED.map(str::to_owned).into()));
         Upstream {
             missing: missing.collect(),

@@ -37,7 +37,7 @@ def test_a_killed_leader_is_replaced_beside_silent_connections(new_cluster, meas
 
 def test_a_killed_node_is_shown_as_gone(new_cluster, measured, expect):
     test_monitor.test_a_killed_node_is_shown_as_gone_and_no_rate_jumps_when_it_returns(new_cluster, measured)
-    expect.at_most("gone_s", 5)
+    expect.at_most("unreachable_s", 5)
 
 
 def test_every_node_reports_the_calls_of_all(new_cluster, tmp_path, measured, expect):

@@ -102,7 +102,7 @@ def whole(cluster):
     def is_whole():
         answers = [cluster.status(node) for node in cluster.ids()]
         is_complete = all(one["node"]["ready"] and not one["cluster"]["missing_nodes"] for one in answers)
-        # The server requests of this test are connections too.
+        # The requests of this test are connections too.
         return is_complete and cluster.connected() <= cluster.nodes
 
     # A case that failed may have left a node behind.

@@ -11,7 +11,7 @@ PAGES = ["status", "members", "connections", "throughput", "latency", "quota"]
 def test_every_node_reaches_every_other(whole, row):
     ids = list(whole.ids())
     for node in ids:
-        reached = lambda node=node: sorted(one["node"] for one in whole.status(node)["nodes"] if one["state"] != "gone")
+        reached = lambda node=node: sorted(one["node"] for one in whole.status(node)["nodes"] if one["state"] != "unreachable")
         wait_for(f"node {node} shows all nodes", lambda: reached() == ids)
     row(len(ids), len(ids), "", "each node has the metrics of all")
 

@@ -12,9 +12,9 @@ def test_a_dead_node_is_noticed_by_all_others(whole, row, measured):
     with measured.timed("noticed_s"):
         for node in others:
             missing = lambda node=node: whole.status(node)["cluster"]["missing_nodes"] == [dead]
-            wait_for(f"node {node} shows node {dead} as gone", missing)
+            wait_for(f"node {node} shows node {dead} as unreachable", missing)
     whole.script("start")
-    row(len(others), len(others), "", f"all other nodes show it as gone after {measured['noticed_s']:.1f} s")
+    row(len(others), len(others), "", f"all other nodes show it as unreachable after {measured['noticed_s']:.1f} s")
 
 
 def held(whole, size, interval):

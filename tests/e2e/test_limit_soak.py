@@ -55,7 +55,7 @@ def test_the_ledger_and_the_kernel_agree_after_many_clients_connected_and_left(n
             quota = json.loads(request(f"{cluster.url(1)}/cluster/quota")[2])
             said = {node["node"]: (node["in_use"], node["granted"]) for node in quota["nodes"]}
             outside = {node: sum(1 for _, at in pairs if at == node) for node in cluster.ids()}
-            # The server request itself is a connection of node 1, or of the operator beyond the limit.
+            # The request itself is a connection of node 1, or of the operator beyond the limit.
             is_so = all(abs(said[node][0] - outside[node]) <= (node == 1) and said[node][1] >= outside[node] for node in outside)
             return (said, outside) if is_so and quota["granted"] <= limit else None
 

@@ -1,4 +1,4 @@
-"""Every node reports the whole cluster: the same sums everywhere, a dead node as gone, and the same metrics in Prometheus.
+"""Every node reports the whole cluster: the same sums everywhere, a dead node as unreachable, and the same metrics in Prometheus.
 
 `ERLMCP_KILLS=20` kills a node twenty times, not once.
 """
@@ -152,13 +152,13 @@ def test_a_killed_node_is_shown_as_gone_and_no_rate_jumps_when_it_returns(new_cl
                 status = cluster.status(node)
                 row = next(row for row in status["nodes"] if row["node"] == dead)
                 state = next(member["state"] for member in status["members"] if member["id"] == dead)
-                is_gone = row["state"] == state == "gone" and status["cluster"]["missing_nodes"] == [dead]
-                assert ("connections_open" in row) != (row["state"] == "gone"), row
+                is_gone = row["state"] == state == "unreachable" and status["cluster"]["missing_nodes"] == [dead]
+                assert ("connections_open" in row) != (dead in status["cluster"]["missing_nodes"]), row
                 return is_gone and status["cluster"]["health"] == "degraded"
 
-            with measured.timed("gone_s"):
+            with measured.timed("unreachable_s"):
                 for node in others:
-                    wait_for(f"node {node} shows node {dead} as gone", lambda node=node: seen(node))
+                    wait_for(f"node {node} shows node {dead} as unreachable", lambda node=node: seen(node))
             assert f"without {dead}" in cluster.cli("status", "--id", str(others[0])).stdout
             cluster.script("start")
             until = time.monotonic() + 3

@@ -15,7 +15,7 @@ def test_an_admin_request_is_logged_with_the_client_of_a_trusted_proxy(new_node,
     }
     status, _, body = request(f"{node.url}/cluster/drain", {"node": 1, "draining": True}, headers)
     assert status == 200, body
-    line = next(line for line in node.log_text().splitlines() if "operator changed draining" in line)
+    line = next(line for line in node.log_text().splitlines() if "admin request completed: " in line)
     assert "from=203.0.113.7" in line, line
 
 

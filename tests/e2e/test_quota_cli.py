@@ -20,7 +20,8 @@ def test_the_limit_is_shown_and_set_through_any_node(new_cluster, tmp_path):
     cluster.script("start")
     first = show(cluster, 2)
     assert first == first | {"connections": 100_000, "lease_ms": 30_000, "is_over": False} and first["granted"] + first["free"] == 100_000
-    assert [(node["node"], node["state"]) for node in first["nodes"]] == [(1, "live"), (2, "live")]
+    assert [(node["node"], node["share_state"]) for node in first["nodes"]] == [(1, "live"), (2, "live")]
+    assert [node["state"] for node in first["nodes"]] == [member["state"] for member in cluster.status(2)["members"]]
     assert first["granted"] == sum(node["granted"] for node in first["nodes"]) > 0, first
 
     # The response is read from the ledger that has it, so the node that took the request shows it at once.
@@ -35,7 +36,7 @@ def test_the_limit_is_shown_and_set_through_any_node(new_cluster, tmp_path):
     assert (change["lease_ms_before"], change["lease_ms"]) == (30_000, 8_000)
     assert (change["guaranteed_percent_before"], change["guaranteed_percent"]) == (100, 50)
     assert show(cluster, 2)["lease_ms"] == 8_000 and cluster.status(2)["quota"] == {"connections": 7}
-    page = cluster.cli("quota", "show", "--id", "2").stdout
+    page = cluster.cli("quota", "show", "--verbose", "--id", "2").stdout
     assert page.startswith("limit 7: ") and "lease 8 s, 50 % guaranteed" in page.splitlines()[0] and "REASON" in page, page
 
     is_fresh = lambda share: 0 <= share["renewed_ago_ms"] < 10_000 and 0 < (share["expires_in_ms"] or 0) <= 31_200

@@ -19,7 +19,7 @@ def test_without_a_majority_nodes_stay_ready_and_say_what_they_serve(new_cluster
     cluster.pause(*[node for node in voters if node != leader])
     with measured.timed("logged_s"):
         for node in left:
-            lost = lambda node=node: "no contact with a leader: too few of the 4 nodes" in cluster.log_text(node)
+            lost = lambda node=node: "the cluster has no majority. This node keeps serving" in cluster.log_text(node)
             wait_for(f"the log of node {node} names the loss", lost)
     end = time.monotonic() + 2 * LEASE_S
     while time.monotonic() < end:
@@ -36,7 +36,7 @@ def test_without_a_majority_nodes_stay_ready_and_say_what_they_serve(new_cluster
         assert "no leader" in page, page
         assert f"too few voting nodes respond; this node goes on serving up to {kept} clients" in re.sub(r"\s+", " ", page), page
     others = {member["state"] for member in cluster.status(learner)["members"] if member["id"] != learner}
-    assert others <= {"unknown", "unreachable", "gone"}, others
+    assert others <= {"unknown", "unreachable"}, others
 
     cluster.resume()
     for node in cluster.ids():

@@ -120,6 +120,11 @@ async fn a_client_is_not_asked_across_the_eras_for_what_it_has_not_declared() {
     let reply = client.call(&provider, "ask", "{}").await;
     let required = reply.error().data.as_ref().unwrap().get();
     assert_eq!((reply.error().code, required), (-32021, r#"{"requiredCapabilities":{"elicitation":{}}}"#));
+    assert!(upstreams.health().remove(0).missing.is_empty(), "it has no tasks to lose");
+    upstreams.stop().await;
+
+    let (upstreams, provider) = start_one(fake("up", &["--eras", "legacy", "--tasks"]));
+    client.call(&provider, "echo", "{}").await;
     assert_eq!(upstreams.health().remove(0).missing["modern"], ["tasks"]);
     upstreams.stop().await;
 

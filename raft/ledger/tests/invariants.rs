@@ -163,7 +163,8 @@ proptest! {
             prop_assert_eq!(invariants::broken(&ledger), None);
             let is_lawful = invariants::step_is_lawful(&before, command, &receipt, &ledger);
             prop_assert!(is_lawful, "{command:?} {receipt:?}");
-            prop_assert!(invariants::changes_tell_the_step(&before, &changes, &ledger), "{command:?} {changes:?}");
+            let is_told = invariants::changes_tell_the_step(&before, &changes, &ledger);
+            prop_assert!(is_told, "{command:?} {changes:?}");
         }
     }
 

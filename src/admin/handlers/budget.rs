@@ -78,14 +78,11 @@ pub(crate) async fn set(
     };
     let replica = &admin.source.replica;
     let done = request::put(replica, command).await;
-    tracing::info!(
-        name = request.name,
-        rate = request.rate.map(tracing::field::display),
-        done = done.is_ok(),
-        from,
-        "operator changed a budget"
-    );
-    let index = done.map_err(|error| request::refusal(&admin.source, &error))?;
+    let action = match request.rate {
+        Some(rate) => format!("set the budget {} to {rate}", request.name),
+        None => format!("remove the budget {}", request.name),
+    };
+    let index = from.log(&action, done.map_err(|error| request::refusal(&admin.source, &error)))?;
     let ledger = request::wait_applied(&admin.source, index, "budget show").await?;
     Ok(Json(report(&admin, &ledger)))
 }

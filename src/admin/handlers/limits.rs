@@ -23,11 +23,9 @@ pub(crate) async fn unblock(
     let Ok(blocked) = unblock.parse() else {
         return Err(AdminRefusal(StatusCode::BAD_REQUEST, format!("{unblock:?} is not an IP address")));
     };
-    let done = admin.rates.as_ref().is_some_and(|rates| rates.unblock(blocked));
-    tracing::info!(%blocked, done, from, "operator unblocked an address");
-    if done {
-        Ok(Json(Unblock { unblock }))
-    } else {
-        Err(AdminRefusal(StatusCode::CONFLICT, format!("{blocked} is not blocked on this node")))
-    }
+    let done = match admin.rates.as_ref().is_some_and(|rates| rates.unblock(blocked)) {
+        true => Ok(Json(Unblock { unblock })),
+        false => Err(AdminRefusal(StatusCode::CONFLICT, format!("{blocked} is not blocked on this node"))),
+    };
+    from.log(&format!("unblock {blocked}"), done)
 }

@@ -17,14 +17,8 @@ pub(crate) async fn drain(
     AdminRequest(request, from): AdminRequest<Drain>,
 ) -> AdminReply<Drained> {
     let done = admin.source.replica.set_draining(request.node, request.draining).await;
-    tracing::info!(
-        node = request.node,
-        draining = request.draining,
-        done = done.is_ok(),
-        from,
-        "operator changed draining"
-    );
-    done.map_err(|error| refusal(&admin.source, &error))?;
+    let action = format!("{} node {}", if request.draining { "drain" } else { "undrain" }, request.node);
+    from.log(&action, done.map_err(|error| refusal(&admin.source, &error)))?;
     Ok(Json(Drained { draining: request.draining, node: request.node }))
 }
 
@@ -34,8 +28,9 @@ pub(crate) async fn transfer(
     AdminRequest(request, from): AdminRequest<Transfer>,
 ) -> AdminReply<Transferred> {
     let done = admin.source.replica.transfer_leader(request.to).await;
-    tracing::info!(to = request.to, done = done.is_ok(), from, "operator moved the leadership");
-    Ok(Json(Transferred { leader: done.map_err(|error| refusal(&admin.source, &error))? }))
+    let to = request.to.map_or("another node".to_owned(), |node| format!("node {node}"));
+    let done = done.map_err(|error| refusal(&admin.source, &error));
+    Ok(Json(Transferred { leader: from.log(&format!("transfer the leadership to {to}"), done)? }))
 }
 
 /// `POST /cluster/remove {"node":N,"dead":bool,"now":bool}`.
@@ -47,14 +42,12 @@ pub(crate) async fn remove(
         return Err(AdminRefusal(StatusCode::BAD_REQUEST, "\"now\" needs \"dead\" as well".to_owned()));
     }
     let done = admin.source.replica.remove(request.node, request.dead, request.now).await;
-    tracing::info!(
-        node = request.node,
-        dead = request.dead,
-        now = request.now,
-        done = done.is_ok(),
-        from,
-        "operator removed a node"
-    );
-    done.map_err(|error| refusal(&admin.source, &error))?;
+    let flags = match (request.dead, request.now) {
+        (true, true) => " (--dead --now)",
+        (true, false) => " (--dead)",
+        (false, _) => "",
+    };
+    let action = format!("remove node {}{flags}", request.node);
+    from.log(&action, done.map_err(|error| refusal(&admin.source, &error)))?;
     Ok(Json(Removed { node: request.node, removed: true }))
 }

@@ -15,16 +15,22 @@ use super::request::{AdminRefusal, AdminReply, AdminRequest};
 use crate::admin::context::Admin;
 use crate::admin::quota_report;
 use crate::admin::state::NodeState;
-use crate::api::{QuotaChange, QuotaReport, SetQuota, WithNodes};
+use crate::api::{self, QuotaChange, QuotaReport, SetQuota, WithNodes};
 use crate::telemetry::metrics::Group;
 
 /// `GET /cluster/quota`.
 pub(crate) async fn show(State(admin): State<Arc<Admin>>) -> Json<WithNodes<QuotaReport>> {
     let replica = &admin.source.replica;
     let view = replica.view();
-    let here = quota_report::report(&view.ledger, &replica.renewed_ago_ms());
+    let (mut here, nodes) =
+        (quota_report::report(&view.ledger, &replica.renewed_ago_ms()), admin.source.nodes());
+    let members = nodes.members();
+    for share in &mut here.nodes {
+        let member = members.iter().find(|member| member.id == share.node);
+        share.state = member.map_or(api::State::Removed, |member| member.state.clone());
+    }
     // The report has its own list of nodes.
-    Json(WithNodes { here, cluster: admin.source.nodes().sums(&[Group::Connections]), nodes: None })
+    Json(WithNodes { here, cluster: nodes.sums(&[Group::Connections]), nodes: None })
 }
 
 /// `POST /cluster/quota {"connections":N,"lease_ms":MS,"guaranteed_percent":P}`, at least one of them.
@@ -36,15 +42,8 @@ pub(crate) async fn set(
     let before = replica.view().ledger.limits().clone();
     let wanted = wanted(&before, &request).map_err(|reason| AdminRefusal(StatusCode::BAD_REQUEST, reason))?;
     let done = carry_out(&admin.source, &request, &wanted).await;
-    tracing::info!(
-        connections = request.connections,
-        lease_ms = request.lease_ms,
-        guaranteed_percent = request.guaranteed_percent,
-        done = done.is_ok(),
-        from,
-        "operator changed the connection limit"
-    );
-    done.map(|ledger| Json(change(&before, &ledger)))
+    let action = format!("set the quota to {}", serde_json::json!(request));
+    from.log(&action, done).map(|ledger| Json(change(&before, &ledger)))
 }
 
 /// The new limits, or the error in the request with the value and its range.

@@ -11,7 +11,7 @@ use axum::response::{IntoResponse, Response};
 use erlmcp_ledger::{Command, Ledger};
 use erlmcp_raft::{AdminError, ReplicaHandle};
 use serde::de::DeserializeOwned;
-use tracing::field::{DisplayValue, display};
+use tracing::field::display;
 
 use crate::admin::context::Admin;
 use crate::admin::socket::ByOwner;
@@ -53,9 +53,23 @@ pub(super) fn check_token(admin: &Admin, headers: &HeaderMap, is_owner: bool) ->
 }
 
 /// The parsed request, if the token is right. The token is checked before the body is read, and the body has
-/// a time limit, so clients without the token cannot make the node wait. The second field is the sender's
-/// address, for the log.
-pub(crate) struct AdminRequest<T>(pub(crate) T, pub(crate) Option<DisplayValue<IpAddr>>);
+/// a time limit, so clients without the token cannot make the node wait.
+pub(crate) struct AdminRequest<T>(pub(crate) T, pub(crate) Sender);
+
+/// The address from which an admin request came; `None` for the operator's socket.
+pub(crate) struct Sender(Option<IpAddr>);
+
+impl Sender {
+    /// Logs whether `action`, such as "remove node 2", was carried out, and returns `outcome`.
+    pub(super) fn log<T>(self, action: &str, outcome: Result<T, AdminRefusal>) -> Result<T, AdminRefusal> {
+        let from = self.0.map(display);
+        match &outcome {
+            Ok(_) => tracing::info!(from, "admin request completed: {action}"),
+            Err(AdminRefusal(_, reason)) => tracing::warn!(from, "could not {action}: {reason}"),
+        }
+        outcome
+    }
+}
 
 impl<T: DeserializeOwned> FromRequest<Arc<Admin>> for AdminRequest<T> {
     type Rejection = AdminRefusal;
@@ -63,7 +77,7 @@ impl<T: DeserializeOwned> FromRequest<Arc<Admin>> for AdminRequest<T> {
     async fn from_request(request: Request, admin: &Arc<Admin>) -> Result<AdminRequest<T>, AdminRefusal> {
         let is_owner = request.extensions().get::<ByOwner>().is_some();
         check_token(admin, request.headers(), is_owner)?;
-        let from = request.extensions().get::<ClientAddress>().map(|client| display(client.0));
+        let from = Sender(request.extensions().get::<ClientAddress>().map(|client| client.0));
         let body = axum::body::to_bytes(request.into_body(), BODY_BYTES_MAX);
         let body = match tokio::time::timeout(BODY_TIME, body).await {
             Ok(Ok(body)) => body,

@@ -27,10 +27,7 @@ pub(crate) async fn reload(
     State(admin): State<Arc<Admin>>,
     AdminRequest(Reload { dry_run }, from): AdminRequest<Reload>,
 ) -> AdminReply<Reloaded> {
-    let done = (admin.reload)(dry_run);
-    if !dry_run {
-        tracing::info!(done = done.is_ok(), from, "operator reloaded the configuration");
-    }
-    done.map(Json)
-        .map_err(|reason| AdminRefusal(StatusCode::CONFLICT, format!("nothing was changed: {reason}")))
+    let refuse = |reason| AdminRefusal(StatusCode::CONFLICT, format!("nothing was changed: {reason}"));
+    let done = (admin.reload)(dry_run).map(Json).map_err(refuse);
+    if dry_run { done } else { from.log("reload the configuration", done) }
 }

@@ -48,7 +48,7 @@ fn nodes(status: &Status, paint: Paint) -> String {
         let metrics = nodes::row(metrics.unwrap_or(&MetricValues::new()));
         let mut cells: Vec<_> = of_member.iter().filter_map(|name| cell(*name)).map(plain).collect();
         cells[0].1 = if is_own { Tone::Strong } else { Tone::Plain };
-        cells[1].1 = tone_of_state(member);
+        cells[1].1 = tone_of_member(member);
         cells.splice(2..2, metrics.map(plain));
         grid.row(cells);
     }
@@ -77,17 +77,21 @@ pub(super) fn members(members: &[Member], paint: Paint) -> String {
     let head: Vec<&str> = Member::default().row(false).into_iter().map(|(column, _)| column).collect();
     let mut grid = Grid::head(&head);
     for member in members {
-        let tone = |column| if column == "STATE" { tone_of_state(member) } else { Tone::Plain };
+        let tone = |column| if column == "STATE" { tone_of_member(member) } else { Tone::Plain };
         grid.row(member.row(false).into_iter().map(|(column, text)| (text, tone(column))).collect());
     }
     grid.draw(paint)
 }
 
-fn tone_of_state(member: &Member) -> Tone {
-    match (member.healthy, &member.state) {
-        (Some(false), _) | (_, State::Unreachable | State::Gone) => Tone::Bad,
-        (_, State::Leader) => Tone::Good,
-        (_, State::Draining) => Tone::Warn,
+fn tone_of_member(member: &Member) -> Tone {
+    if member.healthy == Some(false) { Tone::Bad } else { tone_of_state(&member.state) }
+}
+
+pub(in crate::cli) fn tone_of_state(state: &State) -> Tone {
+    match state {
+        State::Unreachable => Tone::Bad,
+        State::Leader => Tone::Good,
+        State::Draining | State::Removed => Tone::Warn,
         _ => Tone::Plain,
     }
 }
@@ -116,14 +120,14 @@ mod tests {
             {"id": 1, "role": "voter", "state": "follower", "peer": "127.0.0.1:9201", "draining": true,
              "http": "127.0.0.1:8080", "healthy": true, "lag": 1},
             {"id": 2, "role": "voter", "state": "leader", "healthy": true, "lag": 0, "last_contact_ms": 80},
-            {"id": 3, "role": "learner", "state": "gone", "healthy": false, "last_contact_ms": 61000}
+            {"id": 3, "role": "learner", "state": "unreachable", "healthy": false, "last_contact_ms": 61000}
         ],
         "nodes": [
             {"node": 1, "connections_open": {"http": 12, "tcp": 1}, "connections_limit": 19744,
              "messages_per_second": {"1m": 3.25}, "latency": {"1m": {"count": 9, "p99_ms": 3.0}}},
             {"node": 2, "connections_open": {}, "messages_per_second": {"1m": 0.0},
              "latency": {"1m": {"count": 0, "p99_ms": 0.0}}},
-            {"node": 3, "state": "gone"}
+            {"node": 3, "state": "unreachable"}
         ],
         "connections": {"here": 12, "limit_here": 19744, "cluster_limit": 100000},
         "serving": {"sessions": 3, "calls": 1},
@@ -142,7 +146,7 @@ cluster 3f2a
 NODE  STATE               CONNECTIONS  MESSAGES/S  P99      LAG  LAST CONTACT  HTTP
 1 *   follower, draining  13 of 19744  3.2         3.00 ms  1    -             127.0.0.1:8080
 2     leader              0            0.0         -        0    80 ms         -
-3     gone                -            -           -        -    1 min 1 s     -
+3     unreachable         -            -           -        -    1 min 1 s     -
 all   without 3           13 of 50000  10.0        3.00 ms
 
 leader      node 2, term 4, applied 120 of 121

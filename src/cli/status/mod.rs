@@ -11,6 +11,7 @@ use serde::de::DeserializeOwned;
 
 use crate::api::{Members, Status};
 
+pub(super) use self::draw::tone_of_state;
 use super::args::{ClientArgs, HealthcheckArgs, StatusArgs};
 use super::client::{self, Candidate};
 use super::error::CliError;

@@ -108,7 +108,7 @@ impl Notice {
                 tracing::info!(connections, "ready to admit clients");
             }
             Notice::Begun { guaranteed } => {
-                tracing::info!(guaranteed, "serving clients before the cluster responds");
+                tracing::info!("accepting up to {guaranteed} connections until the other nodes respond");
             }
             Notice::Alone { guaranteed: 0, closed } => {
                 tracing::warn!(
@@ -121,7 +121,7 @@ impl Notice {
                 tracing::warn!(
                     guaranteed,
                     closed,
-                    "no contact with the cluster: serving at most the connections that this node keeps until \
+                    "no contact with the cluster: serving at most the guaranteed share until \
                      a leader responds"
                 );
             }

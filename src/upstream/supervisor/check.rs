@@ -89,9 +89,9 @@ fn open(options: UpstreamOptions) -> Result<std::sync::Arc<Connections>, Upstrea
 fn described(found: &[SharedConnection]) -> String {
     let speaks = |era| found.iter().any(|shared| shared.description(era).is_some());
     let protocol = match (speaks(Era::Legacy), speaks(Era::Modern)) {
-        (true, true) => "old and new protocol revisions",
-        (true, false) => "old protocol revisions only",
-        _ => "new protocol revision only",
+        (true, true) => "legacy and modern protocol revisions",
+        (true, false) => "legacy protocol revisions only",
+        _ => "modern protocol revision only",
     };
     let pids: Vec<String> =
         found.iter().filter_map(|shared| shared.client.pid()).map(|pid| pid.to_string()).collect();
