@@ -1,7 +1,7 @@
 #!/usr/bin/env bash
 # A cluster of containers: nodes behind HAProxy on a network of their own.
 #
-# usage: docker-cluster.sh start [--nodes N] [--build]    build what is missing, start, wait until all are ready
+# usage: docker-cluster.sh start [--nodes N] [--build]    build what is missing, start, wait until all are healthy
 #        docker-cluster.sh stop [--volumes]               stop and remove; --volumes: the state of the nodes too
 #        docker-cluster.sh restart [--nodes N] [--build]
 #        docker-cluster.sh logs [NODE] [--follow] [--save]   --save: into logs/cluster/docker-nodeN.log
@@ -259,6 +259,19 @@ put() {
     [[ -f $1 && $(<"$1") == "$text" ]] || printf '%s\n' "$text" >"$1"
 }
 
+# Prints the template $1, with each @NAME@ replaced by the argument NAME=VALUE. Values are not scanned again.
+render() {
+    local rest pair
+    local -A values
+    rest=$(<"$templates/$1")
+    for pair in "${@:2}"; do values[${pair%%=*}]=${pair#*=}; done
+    while [[ $rest =~ @([A-Z_]+)@ ]]; do
+        printf '%s%s' "${rest%%"${BASH_REMATCH[0]}"*}" "${values[${BASH_REMATCH[1]}]}"
+        rest=${rest#*"${BASH_REMATCH[0]}"}
+    done
+    printf '%s\n' "$rest"
+}
+
 make_files() {
     mkdir -p "$data"
     local n servers='' lines='' uses=''
@@ -278,15 +291,10 @@ make_files() {
         if ((n == 1)); then list=1=node1:9200; else list+=,$n=node$n:9200; fi
     done
     if (($(id -u) == 0)); then chown -R "$user" "$data/cluster.secret" "$data"/cluster[0-9]*; fi
-    local text
-    text=$(<"$templates/haproxy.cfg")
-    text=${text//@PROJECT@/$project}
-    text=${text//@MAXCONN@/$((nofile / 2 - 100))}
-    text=${text//@USE_SERVERS@/${uses%$'\n'}}
     local before
     before=$(cat "$data/haproxy.cfg" 2>/dev/null || true)
-    text=${text//@LINE_SERVERS@/${lines%$'\n'}}
-    put "$data/haproxy.cfg" <<<"${text//@SERVERS@/${servers%$'\n'}}"
+    render haproxy.cfg PROJECT="$project" MAXCONN=$((nofile / 2 - 100)) USE_SERVERS="${uses%$'\n'}" \
+        SERVERS="${servers%$'\n'}" LINE_SERVERS="${lines%$'\n'}" | put "$data/haproxy.cfg"
     chmod 644 "$data/haproxy.cfg"
     reload=''
     if [[ $before != "$(<"$data/haproxy.cfg")" && $(state_of "$project-haproxy") == running ]]; then reload=1; fi
@@ -294,107 +302,22 @@ make_files() {
 }
 
 compose_file() {
-    local n hosts="haproxy,$prefix.10${ERLMCP_ALLOWED_HOSTS:+,$ERLMCP_ALLOWED_HOSTS}" config='' mount=''
-    for ((n = 1; n <= nodes; n++)); do hosts+=",node$n,$(address_of "$n")"; done
+    local n hosts="haproxy,$prefix.10${ERLMCP_ALLOWED_HOSTS:+,$ERLMCP_ALLOWED_HOSTS}" services='' config='' mount=''
     if [[ -n $config_file ]]; then
         config=$'\n'"  ERLMCP_CONFIG: /etc/erlmcp/cluster.toml"
         mount=$'\n'"      - $(quoted "$config_file:/etc/erlmcp/cluster.toml:ro")"
     fi
-    cat <<YAML
-# Made by scripts/docker-cluster.sh; changes here are lost at its next start.
-x-environment: &environment
-  ERLMCP_CLUSTER_NAME: "$project"
-  ERLMCP_CLUSTER_NODES: "$list"
-  ERLMCP_CLUSTER_NODES_EXPECTED: "$nodes"
-  ERLMCP_CLUSTER_DATA_DIR: /var/lib/erlmcp
-  ERLMCP_CLUSTER_SECRET_FILE: /run/erlmcp/cluster.secret
-  ERLMCP_PEER_LISTEN: 0.0.0.0:9200
-  ERLMCP_HTTP_LISTEN: 0.0.0.0:8080
-  ERLMCP_TCP_LISTEN: 0.0.0.0:9100
-  # For the health checks of HAProxy; not published.
-  ERLMCP_ADMIN_LISTEN: 0.0.0.0:9300
-  ERLMCP_HTTP_ALLOWED_HOSTS: "$hosts"
-  ERLMCP_HTTP_TRUSTED_PROXIES: "$prefix.10"
-  # The network is the containers' own; what is published is said in ports below.
-  ERLMCP_CONNECTIONS_INSECURE: "true"
-  ERLMCP_TELEMETRY_FORMAT: json$config
-
-x-node: &node
-  image: $image
-  labels: {erlmcp.data: $(quoted "$data")}
-  command: ["start", "--init"]
-  user: "$user"
-  read_only: true
-  tmpfs: [/tmp]
-  cap_drop: [ALL]
-  security_opt: ["no-new-privileges:true"]
-  restart: unless-stopped
-  # More than drain.notice_ms and drain.timeout_ms together.
-  stop_grace_period: 30s
-  mem_limit: ${ERLMCP_MEMORY:-1g}
-  ulimits:
-    nofile: {soft: $nofile, hard: $nofile}
-  logging: &logging
-    driver: json-file
-    options: {max-size: 10m, max-file: "3"}
-  healthcheck:
-    test: ["CMD", "/usr/local/bin/erlmcp-node", "healthcheck"]
-    interval: 5s
-    timeout: 3s
-    retries: 3
-    start_period: 30s
-
-services:
-YAML
     for ((n = 1; n <= nodes; n++)); do
-        cat <<YAML
-  node$n:
-    <<: *node
-    container_name: $(container "$n")
-    hostname: node$n
-    environment:
-      <<: *environment
-      ERLMCP_NODE_ID: "$n"
-      ERLMCP_ADMIN_TOKEN_FILE: /var/lib/erlmcp/cluster$n/admin.token
-    volumes:
-      - $(quoted "$data/cluster$n:/var/lib/erlmcp/cluster$n")
-      - $(quoted "$data/cluster.secret:/run/erlmcp/cluster.secret:ro")$mount
-    networks:
-      net: {ipv4_address: $(address_of "$n")}
-YAML
+        hosts+=",node$n,$(address_of "$n")"
+        services+=$(render compose-node.yml.in N="$n" PROJECT="$project" ADDRESS="$(address_of "$n")" CONFIG_VOLUME="$mount" \
+            DATA_VOLUME="$(quoted "$data/cluster$n:/var/lib/erlmcp/cluster$n")" \
+            SECRET_VOLUME="$(quoted "$data/cluster.secret:/run/erlmcp/cluster.secret:ro")")$'\n'
     done
-    cat <<YAML
-  haproxy:
-    image: $haproxy
-    container_name: $project-haproxy
-    command: ["haproxy", "-W", "-db", "-f", "/usr/local/etc/haproxy/haproxy.cfg"]
-    user: "$user"
-    read_only: true
-    cap_drop: [ALL]
-    security_opt: ["no-new-privileges:true"]
-    restart: unless-stopped
-    stop_signal: SIGUSR1
-    stop_grace_period: 5s
-    mem_limit: 512m
-    ulimits:
-      nofile: {soft: $nofile, hard: $nofile}
-    logging: *logging
-    ports:
-      - "$publish:$ERLMCP_PROXY_PORT:8000"
-      - "$publish:$ERLMCP_HTTP_PORT:8080"
-      - "$publish:$ERLMCP_TCP_PORT:9100"
-      - "$publish:$ERLMCP_STATS_PORT:9001"
-    volumes:
-      - $(quoted "$data/haproxy.cfg:/usr/local/etc/haproxy/haproxy.cfg:ro")
-    networks:
-      net: {ipv4_address: $prefix.10}
-
-networks:
-  net:
-    name: ${project}_net
-    ipam:
-      config: [{subnet: $subnet}]
-YAML
+    render compose.yml.in PROJECT="$project" NODE_LIST="$list" NODE_COUNT="$nodes" NODE_SERVICES="${services%$'\n'}" \
+        HOSTS="$hosts" PREFIX="$prefix" SUBNET="$subnet" CONFIG_VARIABLE="$config" DATA="$(quoted "$data")" \
+        IMAGE="$image" USER="$user" MEMORY="${ERLMCP_MEMORY:-1g}" NOFILE="$nofile" HAPROXY_IMAGE="$haproxy" \
+        HAPROXY_VOLUME="$(quoted "$data/haproxy.cfg:/usr/local/etc/haproxy/haproxy.cfg:ro")" PUBLISH="$publish" \
+        PROXY_PORT="$ERLMCP_PROXY_PORT" HTTP_PORT="$ERLMCP_HTTP_PORT" TCP_PORT="$ERLMCP_TCP_PORT" STATS_PORT="$ERLMCP_STATS_PORT"
 }
 
 cli() {
@@ -405,22 +328,18 @@ cli() {
 
 # State of node $1 in one word: ready, drained, waiting, or the state of a container that does not run.
 word_of() {
-    local name status state drained='"not_ready_because":[[:space:]]*\["draining'
-    name=$(container "$1")
-    state=$(state_of "$name")
+    local state
+    state=$(state_of "$(container "$1")")
     if [[ $state != running ]]; then
         printf '%s' "$state"
-    elif ! status=$(cli "$name" status --json 2>/dev/null | tr -d ' \n'); then
-        printf starting
-    elif [[ $status != *'"formation":"formed"'* && -z ${growing:-} ]]; then
-        printf waiting
-    elif [[ $status == *'"ready":true'* ]]; then
-        printf ready
-    elif [[ $status =~ $drained ]]; then
-        printf drained
-    else
-        printf waiting
+        return
     fi
+    case $(cli "$(container "$1")" healthcheck 2>&1 && echo ready) in
+        ready) printf ready ;;
+        *"not ready"*": draining"*) printf drained ;;
+        *"not ready"*) printf waiting ;;
+        *) printf starting ;;
+    esac
 }
 
 last_lines() {
@@ -448,7 +367,7 @@ wait_ready() {
         ((${#waiting[@]})) || break
         if ((SECONDS > deadline)); then
             last_lines "$(container "${waiting[0]}")"
-            die "not formed and ready within $ERLMCP_START_TIMEOUT_S s: node ${waiting[*]}"
+            die "not ready within $ERLMCP_START_TIMEOUT_S s: node ${waiting[*]}"
         fi
         if [[ $said != "${waiting[*]}" ]]; then
             said=${waiting[*]}
@@ -460,7 +379,7 @@ wait_ready() {
 
 # One after the other where some run already, so that clients are served throughout.
 start_nodes() {
-    local n running='' before growing=''
+    local n running='' before
     mapfile -t all < <(seq 1 "$nodes")
     for ((n = 1; n <= nodes; n++)); do
         if [[ $(state_of "$(container "$n")") == running ]]; then running=1; fi
@@ -470,8 +389,6 @@ start_nodes() {
         wait_ready "${all[@]}"
         return
     fi
-    # Those that are yet to come are missing until then.
-    growing=1
     for ((n = 1; n <= nodes; n++)); do
         before=$(docker inspect --format '{{.Id}} {{.State.StartedAt}}' "$(container "$n")" 2>/dev/null || true)
         "${compose[@]}" up --detach --no-deps "node$n" 2>"$data/compose.log" || compose_failed
@@ -481,8 +398,6 @@ start_nodes() {
         wait_ready "$n"
     done
     "${compose[@]}" up --detach --no-deps haproxy 2>"$data/compose.log" || compose_failed
-    growing=''
-    wait_ready "${all[@]}"
     for n in $(known); do
         if ((${n##*-node} > nodes)); then say "  $n is beyond --nodes $nodes and is still running; see docs/docker.md for removing it"; fi
     done
@@ -527,13 +442,14 @@ start() {
     if [[ $publish != 127.* && $publish != localhost ]]; then
         warn "the cluster is reachable at $publish without TLS and without credentials: put a gateway or a firewall in front"
     fi
-    local began=${EPOCHREALTIME/[.,]/}
+    local page began=${EPOCHREALTIME/[.,]/}
     start_nodes
     if [[ -n $reload ]]; then docker kill --signal USR2 "$project-haproxy" >/dev/null; fi
+    page=$(cli "$(container 1)" status --wait "$ERLMCP_START_TIMEOUT_S") || die "the containers keep running; see $script logs"
     wait_proxy
-    say "$nodes nodes formed and ready behind HAProxy after $(((${EPOCHREALTIME/[.,]/} - began) / 1000)) ms"
+    say "$nodes nodes formed and healthy behind HAProxy after $(((${EPOCHREALTIME/[.,]/} - began) / 1000)) ms"
     say
-    cli "$(container 1)" status
+    say "$page"
     say
     say "next:"
     say "  curl http://127.0.0.1:$ERLMCP_HTTP_PORT/cluster/status"

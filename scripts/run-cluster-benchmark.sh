@@ -116,10 +116,11 @@ else
 fi
 ids=("${!urls[@]}")
 status=$(ask "${urls[ids[0]]}/cluster/status")
+members=$(ask "${urls[ids[0]]}/cluster/members")
 # The first one is that of the whole cluster.
-version=$(grep -oE '"build_info":\{[^}]*\}' <<<"$status" | head -1 | grep -oE '"[0-9][^"]*"' | tr -d '"')
+version=$(grep -oE '"build_info":\{[^}]*\}' <<<"$members" | head -1 | grep -oE '"[0-9][^"]*"' | tr -d '"')
 [[ $version != *$'\n'* ]] || die "the nodes have different versions: ${version//$'\n'/ and }"
-limit=$(grep -oE '"quota":\{"connections":[0-9]+' <<<"$status" | grep -oE '[0-9]+$')
+limit=$(grep -oE '"limit":[0-9]+' <<<"$status" | grep -oE '[0-9]+$')
 ((limit >= largest)) ||
     die "the cluster admits $limit connections, and $largest are needed; use --quick, or: erlmcp-node quota set --connections N"
 start_floors "${target:+http}"

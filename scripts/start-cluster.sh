@@ -1,7 +1,7 @@
 #!/usr/bin/env bash
 # A cluster of local nodes. Works from any directory.
 #
-#   start     start the nodes that do not run, and wait until the cluster is formed
+#   start     start the nodes that do not run, and wait until all report a healthy cluster
 #   rolling   restart one node after the other, so that clients are served throughout
 #   restart   stop all nodes, then start them
 #   stop, status
@@ -133,24 +133,19 @@ launch() {
     while cmp -s "/proc/$$/cmdline" "/proc/$pid/cmdline"; do sleep 0.01; done
 }
 
-# State of node $1 in one word: ready, drained, waiting, or silent.
+# State of node $1 in one word: ready, drained, stopping, waiting, or silent.
 word_of() {
-    local status drained='"not_ready_because":\["draining[^"]*"\]'
-    if ! status=$("$bin" status --id "$1" --json 2>/dev/null); then
-        printf silent
-    elif [[ $status != *'"formation":"formed"'* ]]; then
-        printf waiting
-    elif [[ $status == *'"ready":true'* ]]; then
-        printf ready
-    elif [[ $status =~ $drained ]]; then
-        printf drained
-    else
-        printf waiting
-    fi
+    case $("$bin" healthcheck --id "$1" 2>&1 && echo ready) in
+        ready) printf ready ;;
+        *"not ready"*": stopping"*) printf stopping ;;
+        *"not ready"*": draining"*) printf drained ;;
+        *"not ready"*) printf waiting ;;
+        *) printf silent ;;
+    esac
 }
 
-# Waits until the cluster is formed and every node is ready.
-wait_formed() {
+# Waits until the nodes in $all are ready or drained. It fails at once if one of them ends.
+wait_ready() {
     local deadline=$(($(now_ms) + start_timeout * 1000)) waiting=("${all[@]}") next said=""
     while ((${#waiting[@]})); do
         next=()
@@ -169,7 +164,7 @@ wait_formed() {
         waiting=("${next[@]+"${next[@]}"}")
         ((${#waiting[@]})) || break
         if (($(now_ms) > deadline)); then
-            warn "not formed and ready within $start_timeout s: node ${waiting[*]}"
+            warn "not ready within $start_timeout s: node ${waiting[*]}"
             "$bin" healthcheck --id "${waiting[0]}" || true
             tail_of_log "${waiting[0]}"
             return 1
@@ -193,8 +188,6 @@ show_difference() {
     fi
 }
 
-is_stopping() { [[ $("$bin" status --id "$1" --json 2>/dev/null) == *'"not_ready_because":["stopping'* ]]; }
-
 wait_stopped() {
     local deadline=$(($(now_ms) + stop_timeout * 1000))
     while alive "$1" >/dev/null; do
@@ -217,7 +210,8 @@ rolling() {
         wait_stopped "$n"
         launch "$n"
         all=("$n")
-        wait_formed || die "node $n did not come back; the other nodes were not restarted"
+        wait_ready || die "node $n did not come back; the other nodes were not restarted"
+        "$bin" status --id "$n" --wait "$start_timeout" >/dev/null || die "the nodes after node $n were not restarted"
     done
     say "all nodes were restarted"
 }
@@ -225,7 +219,7 @@ rolling() {
 start() {
     find_binary build
     lock
-    local began fresh=0
+    local began page fresh=0
     mapfile -t all < <(seq 1 "$nodes")
     for n in "${all[@]}"; do
         "$bin" init --id "$n" >"$(log_of "$n").init" 2>&1 || {
@@ -237,7 +231,7 @@ start() {
     done
     began=$(now_ms)
     for n in "${all[@]}"; do
-        if alive "$n" >/dev/null && is_stopping "$n"; then
+        if alive "$n" >/dev/null && [[ $(word_of "$n") == stopping ]]; then
             say "  node $n is still stopping"
             wait_stopped "$n"
         fi
@@ -249,10 +243,11 @@ start() {
         fresh=$((fresh + 1))
     done
     say "started $fresh of $nodes nodes ($((nodes - fresh)) were running already); logs in $logs"
-    wait_formed || die "the cluster did not form; stop the nodes with: $script stop"
-    say "formed and ready after $(($(now_ms) - began)) ms"
+    wait_ready || die "the cluster did not form; stop the nodes with: $script stop"
+    page=$("$bin" status --id 1 --wait "$start_timeout") || die "the nodes keep running; stop them with: $script stop"
+    say "formed and healthy after $(($(now_ms) - began)) ms"
     say
-    "$bin" status --id 1
+    say "$page"
     say
     local client='"capabilities":{},"clientInfo":{"name":"curl","version":"1"}'
     say "next:"
@@ -318,7 +313,7 @@ status() {
         if [[ -n $bin ]]; then word=$(word_of "$n"); fi
         case $word in
             silent) missing=1 ;;
-            waiting)
+            waiting | stopping)
                 missing=1
                 answering=${answering:-$n}
                 ;;

@@ -140,13 +140,25 @@ fn a_join_address_waits_for_the_first_start() {
 #[test]
 fn status_draws_the_response_of_a_node_and_json_prints_it_unchanged() {
     let dir = tempfile::tempdir().unwrap();
-    let body = r#"{"cluster":{"name":"blue","formation":"forming 2/4","health":"ok"},"unknown":7}"#;
+    let body = r#"{"health":"ok","leader":3,"cluster":{"name":"blue"},"unknown":7}"#;
     let (url, _seen) = node("200 OK", body);
     let (code, said, _) = run(dir.path(), &format!("status --url {url}"));
     assert_eq!(code, 0);
-    assert!(said.starts_with("blue  forming 2/4  ok\n"), "{said}");
+    assert!(said.starts_with("health       ok\nleader       node 3\n"), "{said}");
     let (_, said, _) = run(dir.path(), &format!("status --json --url {url}"));
     assert_eq!(said, format!("{body}\n"));
+}
+
+#[test]
+fn status_wait_fails_with_what_is_missing_and_does_not_wait_for_a_refusal_to_end() {
+    let dir = tempfile::tempdir().unwrap();
+    let (url, _seen) = node("200 OK", r#"{"health":"ok","members":[{"id":2,"state":"unreachable"}]}"#);
+    let (code, said, error) = run(dir.path(), &format!("status --wait 1 --json --url {url}"));
+    assert_eq!((code, said.as_str()), (1, ""));
+    assert!(error.ends_with("the cluster is not healthy after 1 s: node 2 is unreachable\n"), "{error}");
+    let (url, _seen) = node("403 Forbidden", r#"{"error":"no"}"#);
+    let (code, _, error) = run(dir.path(), &format!("status --wait 3600 --url {url}"));
+    assert_eq!((code, error), (1, format!("erlmcp-node: {url} responded with 403: no\n")));
 }
 
 /// As for a node of another machine.

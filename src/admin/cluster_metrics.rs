@@ -1,15 +1,21 @@
 //! The metrics of all nodes, and their sums, as parts of the responses under `/cluster`.
 
 use std::collections::BTreeMap;
+use std::sync::Arc;
 
 use axum::Json;
 use serde_json::{Value, json};
 
-use crate::api::{InCluster, Latency, Member, MetricValues, NodeMetrics, Sums, Upstream, WithNodes};
+use crate::api::{
+    InCluster, Latency, Load, Member, MemberReport, MetricValues, NodeMetrics, Sums, Upstream, WithNodes,
+};
+use crate::monitor::{Capacity, LastMessage, MetricsMessage};
 use crate::telemetry::metrics::{Durations, Group, Kind, Metric, Report, Span, seconds};
 
 /// Length of the time for which the percentiles of an upstream are shown.
 const UPSTREAM_SPAN: &str = "15m";
+/// Length of the time for which the status shows the load.
+const LOAD_SPAN: &str = "1m";
 
 /// All members with their metrics.
 pub(super) struct Nodes {
@@ -19,16 +25,33 @@ pub(super) struct Nodes {
 
 struct Node {
     member: Member,
-    /// Latest metrics that the node sent; `None` if it sends none any more.
-    report: Option<Report>,
+    /// Its latest message; `None` if it sends none any more.
+    message: Option<Arc<MetricsMessage>>,
+}
+
+impl Node {
+    fn report(&self) -> Option<&Report> {
+        self.message.as_ref().map(|message| &message.report)
+    }
 }
 
 impl Nodes {
-    /// From each member and its latest report, if it sends any.
-    pub(super) fn new(members: impl Iterator<Item = (Member, Option<Report>)>) -> Nodes {
-        let all: Vec<Node> = members.map(|(member, report)| Node { member, report }).collect();
+    /// From each member and its last message.
+    pub(super) fn new(members: impl Iterator<Item = (Member, LastMessage)>) -> Nodes {
+        let node = |(member, last): (Member, LastMessage)| {
+            let message = last.message.filter(|_| !last.is_silent);
+            let report = message.as_ref().map(|message| MemberReport {
+                age_ms: last.silent_ms,
+                health: message.health.clone(),
+                not_ready_because: message.not_ready_because.clone(),
+                connections: connections(&message.report),
+                load: load(&message.report),
+            });
+            Node { member: Member { report, ..member }, message }
+        };
+        let all: Vec<Node> = members.map(node).collect();
         let mut sum = Report::default();
-        all.iter().filter_map(|node| node.report.as_ref()).for_each(|report| sum.add(report));
+        all.iter().filter_map(Node::report).for_each(|report| sum.add(report));
         Nodes { all, sum }
     }
 
@@ -37,8 +60,25 @@ impl Nodes {
         self.all.iter().map(|node| node.member.clone()).collect()
     }
 
-    fn missing(&self) -> Vec<u64> {
-        self.all.iter().filter(|node| node.report.is_none()).map(|node| node.member.id).collect()
+    /// Open client connections of all nodes.
+    pub(super) fn connections(&self) -> u64 {
+        connections(&self.sum)
+    }
+
+    /// Load of all nodes.
+    pub(super) fn load(&self) -> Load {
+        load(&self.sum)
+    }
+
+    /// The sum of one number of the nodes' capacities.
+    pub(super) fn capacity(&self, number: fn(Capacity) -> u32) -> u64 {
+        let messages = self.all.iter().filter_map(|node| node.message.as_ref());
+        messages.map(|message| u64::from(number(message.capacity))).sum()
+    }
+
+    /// Nodes whose metrics are unknown.
+    pub(super) fn missing(&self) -> Vec<u64> {
+        self.all.iter().filter(|node| node.message.is_none()).map(|node| node.member.id).collect()
     }
 
     /// The sums over all nodes of the metrics in `groups`, and the times by method, upstream and tool.
@@ -62,8 +102,8 @@ impl Nodes {
             node: node.member.id,
             state: node.member.state.clone(),
             last_contact_ms: node.member.last_contact_ms,
-            started_at_unix_ms: node.report.as_ref().map(|report| report.started_unix_ms),
-            metrics: node.report.as_ref().map(|report| metrics(report, groups)).unwrap_or_default(),
+            started_at_unix_ms: node.report().map(|report| report.started_unix_ms),
+            metrics: node.report().map(|report| metrics(report, groups)).unwrap_or_default(),
         };
         self.all.iter().map(of).collect()
     }
@@ -77,7 +117,7 @@ impl Nodes {
     pub(super) fn complete(&self, upstream: Upstream) -> Upstream {
         let of = |metric| self.sum.of(metric, &upstream.name).unwrap_or_default();
         let is_down = |report: &Report| report.of(Metric::UpstreamUp, &upstream.name) == Some(0);
-        let down = self.all.iter().filter(|node| node.report.as_ref().is_some_and(is_down));
+        let down = self.all.iter().filter(|node| node.report().is_some_and(is_down));
         let span = self.sum.spans.get(UPSTREAM_SPAN);
         let durations = span.and_then(|span| span.durations.get(Metric::UpstreamDuration.name()));
         let cluster = InCluster {
@@ -90,6 +130,25 @@ impl Nodes {
         };
         Upstream { cluster: Some(cluster), ..upstream }
     }
+}
+
+fn connections(report: &Report) -> u64 {
+    report.series.get(Metric::ConnectionsOpen.name()).into_iter().flat_map(BTreeMap::values).sum()
+}
+
+fn load(report: &Report) -> Load {
+    let span = report.spans.get(LOAD_SPAN);
+    // A percentile of no requests would look very fast.
+    let durations = span.map(requests).filter(|durations| durations.count > 0);
+    Load {
+        messages_per_second: span.map(|span| rounded(span.messages_per_second)),
+        p99_ms: durations.and_then(|durations| Latency::of(&durations).p99_ms),
+    }
+}
+
+/// The durations of the requests of all methods.
+fn requests(span: &Span) -> Durations {
+    span.durations.get(Metric::RequestDuration.name()).into_iter().flat_map(BTreeMap::values).sum()
 }
 
 /// The metrics of `report` in `groups`, under their names in `/metrics` without `erlmcp_`.
@@ -112,11 +171,7 @@ fn metrics(report: &Report, groups: &[Group]) -> MetricValues {
         metrics.insert("messages_per_second".to_owned(), Value::Object(rates.collect()));
     }
     if groups.contains(&Group::Latency) {
-        let all = |span: &Span| {
-            let by_method = span.durations.get(Metric::RequestDuration.name());
-            times(&by_method.into_iter().flat_map(BTreeMap::values).sum())
-        };
-        let latency = report.spans.iter().map(|(name, span)| (name.clone(), all(span)));
+        let latency = report.spans.iter().map(|(name, span)| (name.clone(), times(&requests(span))));
         metrics.insert("latency".to_owned(), Value::Object(latency.collect()));
     }
     metrics

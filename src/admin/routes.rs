@@ -11,12 +11,17 @@ use axum::response::{IntoResponse, Response};
 use axum::routing::{MethodRouter, get, post};
 use serde::Serialize;
 
+use super::cluster_metrics::Nodes;
 use super::context::Admin;
 use super::handlers::{budget, limits, nodes, quota, request, upstreams};
 use super::health::NotReady;
 use super::socket::ByOwner;
+use super::state::NodeState;
 use crate::api::{Members, Status};
 use crate::telemetry::metrics::{Format, Group};
+
+const OF_MEMBERS: &[Group] = &[Group::Cluster, Group::Store, Group::Process];
+const OF_LATENCY: &[Group] = &[Group::Latency, Group::Upstreams, Group::Tools];
 
 /// Paths with their handlers.
 pub type AdminRoutes = Router;
@@ -27,10 +32,10 @@ impl Admin {
         let admin = Arc::new(self);
         let cluster = Router::new()
             .route("/cluster/status", get(status))
-            .route("/cluster/members", part(|s| Members { members: s.members }, &[Group::Cluster]))
-            .route("/cluster/connections", part(|s| s.connections, &[Group::Connections]))
-            .route("/cluster/throughput", part(|s| s.throughput, &[Group::Messages]))
-            .route("/cluster/latency", part(|s| s.latency, &[Group::Latency, Group::Upstreams, Group::Tools]))
+            .route("/cluster/members", page(|_, nodes| Members { members: nodes.members() }, OF_MEMBERS))
+            .route("/cluster/connections", page(NodeState::connections, &[Group::Connections]))
+            .route("/cluster/throughput", page(|state, _| state.throughput(), &[Group::Messages]))
+            .route("/cluster/latency", page(|state, _| state.latency(), OF_LATENCY))
             .route("/metrics", get(metrics))
             .route("/cluster/quota", get(quota::show).post(quota::set))
             .route("/cluster/budget", get(budget::show).post(budget::set))
@@ -66,11 +71,14 @@ async fn status(State(admin): State<Arc<Admin>>) -> Json<Status> {
     Json(admin.source.status())
 }
 
-/// Responds with a part of the status, and with the metrics in `groups` of all nodes.
-fn part<T: Serialize + 'static>(take: fn(Status) -> T, groups: &'static [Group]) -> MethodRouter<Arc<Admin>> {
+/// Responds with what `here` makes, and with the metrics in `groups` of all nodes.
+fn page<T: Serialize + 'static>(
+    here: fn(&NodeState, &Nodes) -> T,
+    groups: &'static [Group],
+) -> MethodRouter<Arc<Admin>> {
     get(move |State(admin): State<Arc<Admin>>| async move {
-        let (status, nodes) = admin.source.status_and_nodes();
-        nodes.beside(take(status), groups)
+        let nodes = admin.source.nodes();
+        nodes.beside(here(&admin.source, &nodes), groups)
     })
 }
 

@@ -12,18 +12,14 @@ use super::cluster_metrics::Nodes;
 use super::health::{NotReady, Readiness, is_draining};
 use crate::admission::Gate;
 use crate::api::{
-    ClusterSummary, Connections, Health, Latency, Member, MemberRole, NodeSummary, Quota, Serving, State,
-    Status, Throughput, Upstream,
+    ClusterSummary, Connections, Health, Latency, Member, MemberRole, NodeCounts, NodeSummary, Serving,
+    State, Status, Throughput, Upstream,
 };
-use crate::monitor::{ClusterMetrics, Contact, LastMessage, MetricsMessage, Recorder};
+use crate::monitor::{Capacity, ClusterMetrics, Contact, LastMessage, MetricsMessage, Recorder};
 use crate::telemetry::Collector;
-use crate::telemetry::metrics::{Group, History, Metric, Report, TOOL_ERROR};
+use crate::telemetry::metrics::{History, Metric, TOOL_ERROR};
 use crate::upstream::Upstreams;
 use crate::util::clock;
-
-/// Metrics of the cluster and of each node in the status. Those of tools and upstreams would be too many.
-const IN_STATUS: &[Group] =
-    &[Group::Messages, Group::Latency, Group::Connections, Group::Cluster, Group::Store, Group::Process];
 
 /// Everything that a status is made from.
 pub struct NodeState {
@@ -53,7 +49,9 @@ pub struct NodeState {
     pub started_ms: u64,
     /// The servers behind this node.
     pub upstreams: Arc<Upstreams>,
-    /// A line for each node with other upstreams than this one.
+    /// Client connections that this node can hold.
+    pub capacity: Capacity,
+    /// A line for each upstream that differs on another node.
     pub differences: Box<dyn Fn() -> Vec<String> + Send + Sync>,
     /// Longest wait for the first start of the upstreams, in milliseconds.
     pub upstreams_wait_ms: u64,
@@ -105,23 +103,29 @@ impl NodeState {
         collector.send_metrics(metrics, self.started_unix_ms, clock::unix_ms()).await;
     }
 
-    /// All metrics of this node now.
-    pub(super) fn report(&self, replica: &ReplicaStatus) -> Report {
-        let (metrics, now_ms) = (self.measured(replica), clock::monotonic_ms());
-        self.history.lock().report(metrics, now_ms, self.started_unix_ms)
-    }
-
     /// The message for the other nodes.
     #[must_use]
     pub fn metrics_message(&self) -> MetricsMessage {
-        let replica = self.replica.status();
+        self.message(&self.replica.status())
+    }
+
+    fn message(&self, replica: &ReplicaStatus) -> MetricsMessage {
         let is_leader = replica.role == Role::Leader;
         let contact = |peer: &PeerStatus| {
             let PeerStatus { healthy, lag, last_contact_ms, .. } = *peer;
             (peer.id, Contact { healthy, lag, last_contact_ms })
         };
-        let contacts = replica.peers.iter().filter(|_| is_leader).map(contact).collect();
-        MetricsMessage { report: self.report(&replica), contacts, problems: replica.problems }
+        let (metrics, now_ms) = (self.measured(replica), clock::monotonic_ms());
+        let report = self.history.lock().report(metrics, now_ms, self.started_unix_ms);
+        let reasons = self.reasons(replica, &self.replica.view());
+        MetricsMessage {
+            report,
+            contacts: replica.peers.iter().filter(|_| is_leader).map(contact).collect(),
+            problems: replica.problems.clone(),
+            health: health(replica, &self.members(replica), &self.problems(replica)),
+            not_ready_because: reasons.iter().map(ToString::to_string).collect(),
+            capacity: self.capacity,
+        }
     }
 
     /// Problems of disks and links of all nodes, by their newest messages.
@@ -148,53 +152,55 @@ impl NodeState {
 
     fn nodes_of(&self, replica: &ReplicaStatus) -> Nodes {
         let now_ms = clock::monotonic_ms();
-        let with_report = |member: Member| {
-            let report = if member.id == replica.node {
-                Some(self.report(replica))
+        let with_message = |member: Member| {
+            let last = if member.id == replica.node {
+                LastMessage { message: Some(Arc::new(self.message(replica))), silent_ms: 0, is_silent: false }
             } else {
-                let last_message = self.cluster.last_message(member.id, now_ms);
-                last_message.message.filter(|_| !last_message.is_silent).map(|message| message.report.clone())
+                self.cluster.last_message(member.id, now_ms)
             };
-            (member, report)
+            (member, last)
         };
-        Nodes::new(self.members(replica).into_iter().map(with_report))
+        Nodes::new(self.members(replica).into_iter().map(with_message))
     }
 
     /// The status now.
     #[must_use]
     pub fn status(&self) -> Status {
-        self.status_and_nodes().0
-    }
-
-    /// The status now, and the members from which its sums were made.
-    pub(super) fn status_and_nodes(&self) -> (Status, Nodes) {
         let replica = self.replica.status();
-        let view = self.replica.view();
-        let reasons = self.reasons(&replica, &view);
-        let not_ready_because: Vec<String> = reasons.iter().map(ToString::to_string).collect();
         let nodes = self.nodes_of(&replica);
         let members = nodes.members();
-        let problems = self.problems(&replica);
+        let own = members.iter().find(|member| member.id == replica.node);
+        let own = own.and_then(|member| member.report.clone()).unwrap_or_default();
+        let reports = members.iter().filter_map(|member| member.report.as_ref());
+        let ready = reports.filter(|report| report.not_ready_because.is_empty()).count();
+        let connections = self.connections(&nodes);
+        let upstreams = self.upstreams.health().into_iter();
         let total = |metric| Some(self.recorder.metrics().total(metric));
-        let (limits, gate) = (view.ledger.limits(), self.gate.in_numbers());
-        let status = Status {
+        Status {
+            health: own.health,
+            leader: leader(&replica),
+            nodes: NodeCounts { ready, total: members.len() },
+            upstreams: upstreams.map(|one| nodes.complete(Upstream { cause: None, ..one })).collect(),
+            problems: self.problems(&replica),
+            warnings: files_warning(&nodes, &connections).into_iter().chain((self.differences)()).collect(),
+            connections,
+            members,
             cluster: ClusterSummary {
                 id: replica.cluster_id.clone(),
                 name: self.cluster_name.clone(),
                 formation: replica.formation.text.clone(),
-                health: health(&replica, &members, &problems),
-                sums: nodes.sums(IN_STATUS),
+                missing_nodes: nodes.missing(),
+                load: nodes.load(),
             },
             node: NodeSummary {
                 id: replica.node,
                 role: replica.role.into(),
-                ready: not_ready_because.is_empty(),
+                ready: own.not_ready_because.is_empty(),
+                not_ready_because: own.not_ready_because,
                 version: env!("CARGO_PKG_VERSION").to_owned(),
                 uptime_s: (clock::monotonic_ms() - self.started_ms) / 1000,
                 started_at_unix_ms: self.started_unix_ms,
-                not_ready_because: not_ready_because.clone(),
             },
-            leader: leader(&replica),
             term: replica.term,
             applied: Some(replica.applied),
             share_entries: Some(replica.share_entries),
@@ -202,47 +208,40 @@ impl NodeState {
             last_log: Some(replica.last_log),
             lag: Some(replica.lag),
             majority_contact_ms: replica.majority_contact_ms,
-            members,
-            nodes: nodes.each(IN_STATUS),
-            connections: Connections {
-                here: total(Metric::ConnectionsOpen),
-                limit_here: Some(gate.share.into()),
-                guaranteed_here: Some(gate.guaranteed.into()),
-                share_ends_in_ms: gate.ends_in_ms,
-                cluster_limit: Some(limits.connections.into()),
-                total_here: total(Metric::ConnectionsAccepted),
-                refused_here: self.recorder.metrics().by_label(Metric::ConnectionsRefused),
-            },
             serving: Serving {
                 sessions: total(Metric::SessionsOpen),
                 sessions_evicted: total(Metric::SessionsEvicted),
                 calls: total(Metric::CallsInFlight),
                 refused: self.recorder.metrics().by_label(Metric::MessagesRefused),
             },
-            throughput: self.throughput(),
-            latency: self.latency(),
-            quota: Quota { connections: Some(limits.connections.into()) },
-            store: Some(replica.store.clone()),
+            store: Some(replica.store),
             peer_port: Some(replica.turned_away),
-            problems,
-            differences: (self.differences)(),
-            upstreams: self
-                .upstreams
-                .health()
-                .into_iter()
-                .map(|one| nodes.complete(Upstream { cause: None, ..one }))
-                .collect(),
-            health: if not_ready_because.is_empty() { "ok".to_owned() } else { not_ready_because.join("; ") },
-        };
-        (status, nodes)
+        }
+    }
+
+    /// Client connections of `nodes` and of this node.
+    pub(super) fn connections(&self, nodes: &Nodes) -> Connections {
+        let (metrics, gate) = (self.recorder.metrics(), self.gate.in_numbers());
+        Connections {
+            in_use: Some(nodes.connections()),
+            limit: Some(self.replica.view().ledger.limits().connections.into()),
+            capacity: Some(nodes.capacity(|capacity| capacity.actual)),
+            here: Some(metrics.total(Metric::ConnectionsOpen)),
+            share_here: Some(gate.share.into()),
+            guaranteed_here: Some(gate.guaranteed.into()),
+            share_ends_in_ms: gate.ends_in_ms,
+            total_here: Some(metrics.total(Metric::ConnectionsAccepted)),
+            refused_here: metrics.by_label(Metric::ConnectionsRefused),
+        }
     }
 
     /// Response time of a request since the start, for all methods together.
-    fn latency(&self) -> Latency {
+    pub(super) fn latency(&self) -> Latency {
         Latency::of(&self.recorder.metrics().durations(Metric::RequestDuration).values().sum())
     }
 
-    fn throughput(&self) -> Throughput {
+    /// Messages of clients on this node.
+    pub(super) fn throughput(&self) -> Throughput {
         let metrics = self.recorder.metrics();
         let (received, sent) = (metrics.total(Metric::MessagesReceived), metrics.total(Metric::MessagesSent));
         // Results of tools with isError are no errors of the protocol.
@@ -260,7 +259,8 @@ impl NodeState {
         }
     }
 
-    pub(super) fn members(&self, replica: &ReplicaStatus) -> Vec<Member> {
+    /// The members without their reports.
+    fn members(&self, replica: &ReplicaStatus) -> Vec<Member> {
         let draining = is_draining(&self.replica.view(), replica.node);
         let own = Member {
             id: replica.node,
@@ -272,6 +272,7 @@ impl NodeState {
             healthy: Some(replica.store.healthy),
             lag: Some(replica.lag),
             last_contact_ms: Some(0),
+            report: None,
         };
         let leader = leader(replica);
         let now_ms = clock::monotonic_ms();
@@ -284,6 +285,13 @@ impl NodeState {
         members.sort_by_key(|member| member.id);
         members
     }
+}
+
+/// A warning if the nodes could hold more of the cluster's limit with more open files.
+fn files_warning(nodes: &Nodes, connections: &Connections) -> Option<String> {
+    let possible = connections.limit?.min(nodes.capacity(|capacity| capacity.configured));
+    let capacity = connections.capacity.filter(|capacity| *capacity < possible)?;
+    Some(format!("open files lower the capacity to {capacity} connections; see: erlmcp-node doctor"))
 }
 
 /// The leader; without a majority the last known one leads no longer.
@@ -318,7 +326,6 @@ fn completed(peer: &PeerStatus, last_message: &LastMessage, of_leader: Option<&L
 
 fn peer_member(peer: &PeerStatus, leader: Option<u64>, is_silent: bool) -> Member {
     let state = match peer {
-        // A node of an older version sends no metrics.
         _ if is_silent && peer.healthy != Some(true) => State::Unreachable,
         _ if leader == Some(peer.id) => State::Leader,
         _ if peer.healthy == Some(false) => State::Unreachable,
@@ -338,6 +345,7 @@ fn peer_member(peer: &PeerStatus, leader: Option<u64>, is_silent: bool) -> Membe
         healthy: peer.healthy,
         lag: peer.lag,
         last_contact_ms: peer.last_contact_ms,
+        report: None,
     }
 }
 

@@ -129,13 +129,9 @@ fn call(params: &RawObject, status: impl FnOnce() -> Status) -> CallResult {
                 raw(&json!({ "content": content(reason), "isError": true }))
             }
         },
-        // For a model the sums over all nodes are enough.
-        STATUS => structured(&json!(Status { nodes: Vec::new(), ..status() })),
+        STATUS => structured(&json!(status())),
         MEMBERS => structured(&json!({ "members": status().members })),
-        QUOTA => {
-            let Status { quota, connections, .. } = status();
-            structured(&json!({ "quota": quota, "connections": connections }))
-        }
+        QUOTA => structured(&json!({ "connections": status().connections })),
         _ => return Err(RpcError::invalid_params(format!("unknown tool {name:?}"))),
     })
 }

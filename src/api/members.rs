@@ -3,7 +3,7 @@
 use serde::{Deserialize, Serialize};
 
 use super::since::since;
-use super::states::{MemberRole, State};
+use super::states::{Health, MemberRole, State};
 
 /// One member of the group.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
@@ -27,6 +27,36 @@ pub struct Member {
     pub lag: Option<u64>,
     /// Milliseconds since it last responded to the leader, or sent a message to the responding node.
     pub last_contact_ms: Option<u64>,
+    /// What it last reported of itself; `None` if it reports nothing.
+    pub report: Option<MemberReport>,
+}
+
+/// What a member reports of itself, at each `monitor.sync_interval_ms`.
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct MemberReport {
+    /// Milliseconds since the report arrived; 0 for the responding node.
+    pub age_ms: u64,
+    /// Health of the cluster, as this member sees it.
+    pub health: Health,
+    /// Every reason why it is not ready for new clients.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub not_ready_because: Vec<String>,
+    /// Its open client connections.
+    pub connections: u64,
+    /// Its load.
+    #[serde(flatten)]
+    pub load: Load,
+}
+
+/// Load in the last minute.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct Load {
+    /// Messages from and to clients.
+    pub messages_per_second: Option<f64>,
+    /// p99 latency of requests in milliseconds; `None` without any request.
+    pub p99_ms: Option<f64>,
 }
 
 /// The response of `/cluster/members`.

@@ -7,20 +7,24 @@ use serde::{Deserialize, Serialize};
 
 use crate::telemetry::metrics::Durations;
 
-/// Connections of clients, counted by the responding node.
+/// Connections of clients: in the cluster, then on the responding node.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct Connections {
+    /// Open on all nodes that report their metrics.
+    pub in_use: Option<u64>,
+    /// The connection limit of the cluster.
+    pub limit: Option<u64>,
+    /// Connections that those nodes can hold together, by `connections.per_node` and their open files.
+    pub capacity: Option<u64>,
     /// Open on this node now.
     pub here: Option<u64>,
     /// Open on this node at most, by its share of the limit.
-    pub limit_here: Option<u64>,
-    /// Connections of `limit_here` that this node keeps without contact to the cluster.
+    pub share_here: Option<u64>,
+    /// Connections of `share_here` that this node keeps without contact to the cluster.
     pub guaranteed_here: Option<u64>,
     /// Milliseconds until the rest of the share ends unless it is renewed; `None` if it has ended.
     pub share_ends_in_ms: Option<u64>,
-    /// Open in the whole cluster at most, by the ledger.
-    pub cluster_limit: Option<u64>,
     /// Accepted by this node since its start.
     pub total_here: Option<u64>,
     /// Not admitted by this node since its start, by reason. Probes and operators count too, though they are
@@ -100,18 +104,27 @@ pub struct Quota {
     pub connections: Option<u64>,
 }
 
+impl Connections {
+    /// The use of the cluster's limit for people; empty if it is unknown.
+    #[must_use]
+    pub fn in_cluster(&self) -> String {
+        self.in_use.zip(self.limit).map(|(in_use, limit)| format!("{in_use} of {limit}")).unwrap_or_default()
+    }
+}
+
 impl fmt::Display for Connections {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let Some(here) = self.here else { return Ok(()) };
-        write!(f, "{here} on this node")?;
-        if let Some(quota) = self.limit_here {
-            write!(f, " with a share of {quota}")?;
-        }
-        if let Some(limit) = self.cluster_limit {
-            write!(f, ", cluster limit {limit}")?;
+        write!(f, "{here} connection{}", plural(here))?;
+        if let Some(share) = self.share_here {
+            write!(f, ", share {share}")?;
         }
         write_refused(f, &self.refused_here)
     }
+}
+
+fn plural(count: u64) -> &'static str {
+    if count == 1 { "" } else { "s" }
 }
 
 /// Empty if no client was refused.
@@ -127,8 +140,7 @@ fn write_refused(f: &mut fmt::Formatter<'_>, by_reason: &BTreeMap<String, u64>) 
 impl fmt::Display for Serving {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let (Some(sessions), Some(calls)) = (self.sessions, self.calls) else { return Ok(()) };
-        let s = |count| if count == 1 { "" } else { "s" };
-        write!(f, "{sessions} session{}, {calls} call{} in flight on this node", s(sessions), s(calls))?;
+        write!(f, "{sessions} session{}, {calls} call{} in flight", plural(sessions), plural(calls))?;
         if let Some(evicted @ 1..) = self.sessions_evicted {
             write!(f, "; {evicted} evicted")?;
         }

@@ -10,7 +10,7 @@ mod budget;
 mod limits;
 mod members;
 mod metrics;
-pub mod nodes;
+mod nodes;
 mod quota;
 mod requests;
 mod since;
@@ -24,7 +24,7 @@ pub use budget::{BudgetEntry, BudgetNode, BudgetReport, Rate, SetBudget, UPSTREA
 pub use erlmcp_peer::TurnedAway as PeerPort;
 pub use erlmcp_raft::StoreStatus as Store;
 pub use limits::{BlockedAddress, LimitsReport, RefusedAddress, Unblock};
-pub use members::{Member, Members};
+pub use members::{Load, Member, MemberReport, Members};
 pub use metrics::{Connections, Latency, Quota, Serving, Throughput};
 pub use nodes::{InCluster, MetricValues, NodeMetrics, Sums, WithNodes};
 pub use quota::{NodeShare, QuotaChange, QuotaReport, SetQuota};
@@ -32,5 +32,5 @@ pub use requests::{
     Drain, Drained, ErrorBody, ErrorText, Reload, Reloaded, Remove, Removed, Transfer, Transferred,
 };
 pub use states::{Health, MemberRole, State};
-pub use status::{ClusterSummary, NodeSummary, Status};
+pub use status::{ClusterSummary, NodeCounts, NodeSummary, Status};
 pub use upstreams::{HealthState, Upstream, UpstreamCounts};

@@ -49,30 +49,6 @@ pub struct NodeMetrics {
     pub metrics: MetricValues,
 }
 
-/// Time of the rates and percentiles that people see.
-const SHOWN_SPAN: &str = "1m";
-
-/// Columns that [`row`] fills.
-pub const COLUMNS: [&str; 3] = ["CONNECTIONS", "MESSAGES/S", "P99"];
-
-/// The metrics of a node, or of all, as [`COLUMNS`].
-#[must_use]
-pub fn row(metrics: &MetricValues) -> [String; 3] {
-    let dash = |text: Option<String>| text.unwrap_or_else(|| "-".to_owned());
-    let number = |name: &str| total(metrics, name).map(|number| number.to_string());
-    // A node that has just started has no share of the limit yet.
-    let (open, limit) =
-        (number("connections_open"), number("connections_limit").filter(|limit| limit != "0"));
-    let span = |name: &str| metrics.get(name)?.get(SHOWN_SPAN);
-    // Percentiles without any requests would look very fast.
-    let latency = span("latency").filter(|latency| latency["count"].as_u64() != Some(0));
-    [
-        dash(open.map(|open| limit.map_or(open.clone(), |limit| format!("{open} of {limit}")))),
-        dash(span("messages_per_second").and_then(Value::as_f64).map(|rate| format!("{rate:.1}"))),
-        dash(latency.and_then(|latency| latency["p99_ms"].as_f64()).map(|ms| format!("{ms:.2} ms"))),
-    ]
-}
-
 /// An upstream on all nodes together.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 #[serde(default)]
@@ -89,12 +65,4 @@ pub struct InCluster {
     pub down_on: Vec<u64>,
     /// Nodes whose metrics are unknown.
     pub missing_nodes: Vec<u64>,
-}
-
-/// The sum of a metric over all values of its label, or its only value; `None` if it is unknown.
-fn total(metrics: &MetricValues, name: &str) -> Option<u64> {
-    match metrics.get(name)? {
-        Value::Object(by_label) => by_label.values().map(Value::as_u64).sum(),
-        value => value.as_u64(),
-    }
 }

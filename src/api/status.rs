@@ -1,15 +1,14 @@
-//! The complete status: the cluster, the responding node, and all its metrics.
+//! The complete status: first what matters for the cluster, then its members and the responding node.
 
 use std::fmt;
 
 use serde::{Deserialize, Serialize};
 
-use super::members::Member;
-use super::metrics::{Connections, Latency, Quota, Serving, Throughput};
-use super::nodes::{NodeMetrics, Sums};
+use super::members::{Load, Member};
+use super::metrics::{Connections, Serving};
 use super::since::since;
 use super::states::{Health, State};
-use super::upstreams::Upstream;
+use super::upstreams::{HealthState, Upstream};
 use super::{PeerPort, Store};
 
 /// Broken upstreams that have a line each, so that a status fits on a screen.
@@ -19,13 +18,29 @@ const BROKEN_SHOWN_MAX: usize = 5;
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct Status {
-    /// The group.
-    pub cluster: ClusterSummary,
-    /// The responding node.
-    pub node: NodeSummary,
+    /// Health of the cluster, as the responding node sees it.
+    pub health: Health,
     /// The node that leads, if known.
     pub leader: Option<u64>,
-    /// The term of consensus.
+    /// Number of nodes.
+    pub nodes: NodeCounts,
+    /// Connections of clients.
+    pub connections: Connections,
+    /// State of each upstream.
+    pub upstreams: Vec<Upstream>,
+    /// Problems of the nodes' disks and of the links between them, a line for each.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub problems: Vec<String>,
+    /// What an operator should know although it does not affect the health, a line for each.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub warnings: Vec<String>,
+    /// The members, by id.
+    pub members: Vec<Member>,
+    /// Identity and load of the cluster.
+    pub cluster: ClusterSummary,
+    /// The responding node. The fields below are its own.
+    pub node: NodeSummary,
+    /// The Raft term.
     pub term: u64,
     /// The last entry of the log applied on this node.
     pub applied: Option<u64>,
@@ -41,35 +56,22 @@ pub struct Status {
     /// Milliseconds since a majority last responded to the leader, as far as this node knows. After half a
     /// lease the node is not ready. `None` also if there was no such response since the start.
     pub majority_contact_ms: Option<u64>,
-    /// The members, by id.
-    pub members: Vec<Member>,
-    /// Metrics of each member, by id.
-    #[serde(skip_serializing_if = "Vec::is_empty")]
-    pub nodes: Vec<NodeMetrics>,
-    /// Connections of clients.
-    pub connections: Connections,
     /// Sessions and calls of clients.
     pub serving: Serving,
-    /// Messages of clients.
-    pub throughput: Throughput,
-    /// Response times.
-    pub latency: Latency,
-    /// Limits of the cluster.
-    pub quota: Quota,
     /// The store of this node.
     pub store: Option<Store>,
     /// Requests and connections that this node's peer port refused.
     pub peer_port: Option<PeerPort>,
-    /// Problems of the nodes' disks and of the links between them, a line for each.
-    #[serde(skip_serializing_if = "Vec::is_empty")]
-    pub problems: Vec<String>,
-    /// A line for each node that has had other upstreams than this one for a while.
-    #[serde(skip_serializing_if = "Vec::is_empty")]
-    pub differences: Vec<String>,
-    /// State of each upstream.
-    pub upstreams: Vec<Upstream>,
-    /// Same as `node.not_ready_because` in one line, or `ok` if it is empty.
-    pub health: String,
+}
+
+/// Number of the cluster's nodes.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct NodeCounts {
+    /// Members that report that they are ready for new clients.
+    pub ready: usize,
+    /// All members.
+    pub total: usize,
 }
 
 /// The group, as the responding node sees it.
@@ -82,11 +84,11 @@ pub struct ClusterSummary {
     pub name: String,
     /// `formed`, or `forming 2/4`.
     pub formation: String,
-    /// State of the cluster.
-    pub health: Health,
-    /// Metrics of all nodes together.
+    /// Nodes whose metrics are unknown: they are in no sum.
+    pub missing_nodes: Vec<u64>,
+    /// Load of all nodes together.
     #[serde(flatten)]
-    pub sums: Sums,
+    pub load: Load,
 }
 
 /// The responding node.
@@ -110,37 +112,68 @@ pub struct NodeSummary {
 }
 
 impl Status {
-    /// The lines below the members for people, each with label and text. Missing values are omitted.
+    /// The first lines of the page for people, each with label and text. Missing values are omitted.
     #[must_use]
-    pub fn lines(&self) -> Vec<(&'static str, String)> {
+    pub fn summary(&self) -> Vec<(&'static str, String)> {
         let mut lines = vec![
-            ("leader", self.consensus()),
-            ("warning", self.without_majority()),
-            ("connections", self.connections.to_string()),
-            ("serving", self.serving.to_string()),
+            ("health", self.health.to_string()),
+            ("leader", self.leader.map_or("none".to_owned(), |id| format!("node {id}"))),
+            ("nodes", self.nodes_text()),
+            ("connections", self.connections.in_cluster()),
+            ("upstreams", self.upstreams_text()),
         ];
         let broken: Vec<&Upstream> = self.upstreams.iter().filter(|one| one.is_broken()).collect();
         let shown = broken.iter().take(BROKEN_SHOWN_MAX);
-        lines.extend(
-            shown.map(|one| ("upstream", format!("{}: {}", one.name, one.problem().unwrap_or("down")))),
-        );
+        lines.extend(shown.map(|one| ("", format!("{}: {}", one.name, one.problem().unwrap_or("down")))));
         if broken.len() > BROKEN_SHOWN_MAX {
             let more = broken.len() - BROKEN_SHOWN_MAX;
             lines.push(("", format!("{more} more do not work, see: erlmcp-node upstream list")));
         }
+        lines.push(("problem", self.without_majority()));
         lines.extend(self.problems.iter().map(|line| ("problem", line.clone())));
-        lines.extend(self.differences.iter().map(|line| ("warning", line.clone())));
+        lines.extend(self.warnings.iter().map(|line| ("warning", line.clone())));
         lines.retain(|(_, text)| !text.is_empty());
         lines
     }
 
+    /// The lines below the members, as [`Status::summary`].
+    #[must_use]
+    pub fn details(&self) -> Vec<(&'static str, String)> {
+        let ClusterSummary { name, id, .. } = &self.cluster;
+        let mut lines = vec![
+            ("cluster", if id.is_empty() { name.clone() } else { format!("{name}, id {id}") }),
+            ("raft", self.consensus()),
+            ("this node", self.connections.to_string()),
+            ("", self.serving.to_string()),
+        ];
+        lines.retain(|(_, text)| !text.is_empty());
+        lines
+    }
+
+    fn nodes_text(&self) -> String {
+        let NodeCounts { ready, total } = self.nodes;
+        match self.cluster.formation.as_str() {
+            _ if total == 0 => self.cluster.formation.clone(),
+            "formed" | "" => format!("{ready} of {total} ready"),
+            forming => format!("{ready} of {total} ready, {forming}"),
+        }
+    }
+
+    fn upstreams_text(&self) -> String {
+        let is_usable = |one: &&Upstream| matches!(one.state, HealthState::Ready | HealthState::Asleep);
+        match self.upstreams.len() {
+            0 => "none".to_owned(),
+            all => format!("{} of {all} ready", self.upstreams.iter().filter(is_usable).count()),
+        }
+    }
+
     /// Effect of a lost majority on clients, or "".
     fn without_majority(&self) -> String {
-        if self.cluster.health != Health::NoQuorum {
+        if self.health != Health::NoQuorum {
             return String::new();
         }
         let guaranteed = self.connections.guaranteed_here.unwrap_or_default();
-        let served = match (self.connections.share_ends_in_ms, self.connections.limit_here) {
+        let served = match (self.connections.share_ends_in_ms, self.connections.share_here) {
             (_, Some(0)) => "refuses clients".to_owned(),
             (Some(ms), _) if guaranteed == 0 => format!("serves its clients for {} more", since(ms)),
             (Some(ms), Some(all)) if all > guaranteed => {
@@ -152,8 +185,7 @@ impl Status {
     }
 
     fn consensus(&self) -> String {
-        let leader = self.leader.map_or("no leader".to_owned(), |id| format!("node {id}"));
-        let mut text = format!("{leader}, term {}", self.term);
+        let mut text = format!("term {}", self.term);
         if let (Some(applied), Some(committed)) = (self.applied, self.committed) {
             text += &format!(", applied {applied} of {committed}");
         }

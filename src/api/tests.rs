@@ -4,15 +4,71 @@ use super::{Drained, ErrorBody, ErrorText, Health, Removed, State, Status, Trans
 
 /// Status of a follower in a cluster of two, with every field.
 const STATUS: &str = r#"{
+  "health": "no quorum",
+  "leader": null,
+  "nodes": {
+    "ready": 0,
+    "total": 2
+  },
+  "connections": {
+    "in_use": 1,
+    "limit": 100000,
+    "capacity": 19744,
+    "here": 1,
+    "share_here": 19744,
+    "guaranteed_here": null,
+    "share_ends_in_ms": 28125,
+    "total_here": 3,
+    "refused_here": {
+      "limit_reached": 12,
+      "stopping": 1
+    }
+  },
+  "upstreams": [],
+  "members": [
+    {
+      "id": 1,
+      "role": "voter",
+      "state": "draining",
+      "draining": true,
+      "peer": "127.0.0.1:9201",
+      "http": "127.0.0.1:8080",
+      "healthy": true,
+      "lag": 1,
+      "last_contact_ms": 0,
+      "report": {
+        "age_ms": 0,
+        "health": "no quorum",
+        "not_ready_because": [
+          "stopping"
+        ],
+        "connections": 1,
+        "messages_per_second": 0.25,
+        "p99_ms": null
+      }
+    },
+    {
+      "id": 2,
+      "role": "learner",
+      "state": "unreachable",
+      "draining": false,
+      "peer": "127.0.0.1:9202",
+      "http": "127.0.0.1:8081",
+      "healthy": null,
+      "lag": null,
+      "last_contact_ms": null,
+      "report": null
+    }
+  ],
   "cluster": {
     "id": "0a9d50437d85880f",
     "name": "erlmcp",
     "formation": "forming 2/4",
-    "health": "no quorum",
     "missing_nodes": [
       2
     ],
-    "messages_received": 9
+    "messages_per_second": 0.25,
+    "p99_ms": null
   },
   "node": {
     "id": 1,
@@ -25,7 +81,6 @@ const STATUS: &str = r#"{
     "uptime_s": 3,
     "started_at_unix_ms": 1795626907205
   },
-  "leader": null,
   "term": 4,
   "applied": 120,
   "share_entries": 41,
@@ -33,51 +88,6 @@ const STATUS: &str = r#"{
   "last_log": 122,
   "lag": 1,
   "majority_contact_ms": 80,
-  "members": [
-    {
-      "id": 1,
-      "role": "voter",
-      "state": "draining",
-      "draining": true,
-      "peer": "127.0.0.1:9201",
-      "http": "127.0.0.1:8080",
-      "healthy": true,
-      "lag": 1,
-      "last_contact_ms": 0
-    },
-    {
-      "id": 2,
-      "role": "learner",
-      "state": "unreachable",
-      "draining": false,
-      "peer": "127.0.0.1:9202",
-      "http": "127.0.0.1:8081",
-      "healthy": null,
-      "lag": null,
-      "last_contact_ms": null
-    }
-  ],
-  "nodes": [
-    {
-      "node": 1,
-      "state": "draining",
-      "last_contact_ms": 0,
-      "started_at_unix_ms": 1795626907205,
-      "messages_received": 9
-    }
-  ],
-  "connections": {
-    "here": 1,
-    "limit_here": 19744,
-    "guaranteed_here": null,
-    "share_ends_in_ms": 28125,
-    "cluster_limit": 100000,
-    "total_here": 3,
-    "refused_here": {
-      "limit_reached": 12,
-      "stopping": 1
-    }
-  },
   "serving": {
     "sessions": 0,
     "sessions_evicted": 0,
@@ -85,26 +95,6 @@ const STATUS: &str = r#"{
     "refused": {
       "body_too_long": 2
     }
-  },
-  "throughput": {
-    "messages_total": 5,
-    "messages_in": 3,
-    "messages_out": 2,
-    "errors": 1,
-    "messages_per_second_1s": 0.0,
-    "messages_per_second_10s": 0.5,
-    "messages_per_second_1m": 0.25
-  },
-  "latency": {
-    "p50_ms": 0.0,
-    "p90_ms": 0.095,
-    "p95_ms": 0.1,
-    "p99_ms": 1.25,
-    "p999_ms": 3.0,
-    "max_ms": 3.0
-  },
-  "quota": {
-    "connections": 100000
   },
   "store": {
     "size_bytes": 561152,
@@ -118,16 +108,14 @@ const STATUS: &str = r#"{
     "unauthenticated": 0,
     "unproven": 0,
     "nonces_full": 0
-  },
-  "upstreams": [],
-  "health": "stopping"
+  }
 }"#;
 
 #[test]
 fn a_status_keeps_every_key_its_order_and_its_nulls() {
     let status: Status = serde_json::from_str(STATUS).unwrap();
     assert_eq!(serde_json::to_string_pretty(&status).unwrap(), STATUS);
-    assert_eq!(status.cluster.health, Health::NoQuorum);
+    assert_eq!(status.health, Health::NoQuorum);
     assert_eq!(status.members[1].state, State::Unreachable);
 }
 
@@ -148,7 +136,7 @@ fn responses_and_refusals_keep_their_form() {
 fn an_empty_object_is_a_status() {
     let status: Status = serde_json::from_str("{}").unwrap();
     assert_eq!(status, Status::default());
-    assert_eq!(status.lines(), [("leader", "no leader, term 0".to_owned())]);
+    assert_eq!(status.summary(), [("leader", "none".to_owned()), ("upstreams", "none".to_owned())]);
 }
 
 #[test]
@@ -158,8 +146,8 @@ fn empty_parts_are_valid_and_print_nothing() {
         *part = serde_json::json!({});
     }
     let status: Status = serde_json::from_value(hollow).unwrap();
-    let leader = "no leader, term 4, applied 120 of 121, a majority responded 80 ms ago";
-    assert_eq!(status.lines(), [("leader", leader.to_owned())]);
+    let raft = "term 4, applied 120 of 121, a majority responded 80 ms ago";
+    assert_eq!(status.details(), [("raft", raft.to_owned())]);
 }
 
 #[test]

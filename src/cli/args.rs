@@ -39,7 +39,9 @@ pub(super) enum Command {
         this machine without --insecure.")]
     Start(StartArgs),
     /// Show the state of the cluster
-    #[command(after_help = "Example: erlmcp-node status --watch")]
+    #[command(after_help = "Example: erlmcp-node status --watch\n\
+        Example: erlmcp-node status --wait 120\n\
+        Exit codes: 0 a node responded, and with --wait all nodes report a healthy cluster; 1 otherwise.")]
     Status(StatusArgs),
     /// List the nodes of the cluster
     #[command(after_help = "Example: erlmcp-node members --json")]
@@ -176,6 +178,10 @@ pub(super) struct StatusArgs {
     /// Refresh every second until Ctrl-C
     #[arg(long)]
     pub(super) watch: bool,
+    /// Wait until every node reports a healthy cluster, and is ready or drained [default: 60]
+    #[arg(long, value_name = "SECONDS", num_args = 0..=1, default_missing_value = "60")]
+    #[arg(conflicts_with = "watch")]
+    pub(super) wait: Option<u32>,
     #[command(flatten)]
     pub(super) client: ClientArgs,
 }

@@ -7,6 +7,7 @@ use std::time::Duration;
 use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
 
+use crate::api::Health;
 use crate::telemetry::metrics::Report;
 
 /// Messages that a node may miss until it counts as unreachable.
@@ -23,6 +24,22 @@ pub struct MetricsMessage {
     pub contacts: BTreeMap<u64, Contact>,
     /// Problems of its disk and its links.
     pub problems: Vec<String>,
+    /// Health of the cluster, as it sees it.
+    pub health: Health,
+    /// Every reason why it is not ready for new clients.
+    pub not_ready_because: Vec<String>,
+    /// Client connections that it can hold.
+    pub capacity: Capacity,
+}
+
+/// Client connections that a node can hold.
+#[derive(Clone, Copy, Debug, Default, Serialize, Deserialize)]
+#[serde(default)]
+pub struct Capacity {
+    /// By its configuration.
+    pub configured: u32,
+    /// By its configuration and its limit on open files.
+    pub actual: u32,
 }
 
 /// Contact of the leader with another node.

@@ -6,5 +6,5 @@
 mod cluster;
 mod recorder;
 
-pub use cluster::{ClusterMetrics, Contact, LastMessage, MetricsMessage};
+pub use cluster::{Capacity, ClusterMetrics, Contact, LastMessage, MetricsMessage};
 pub use recorder::{NewTransport, OpenConnection, Recorder};

@@ -10,6 +10,7 @@ use erlmcp_raft::{NodeIdentity, ReplicaOptions, Timing};
 use super::Launch;
 use crate::config::{Config, FilesPlan, Gateway, Lease, ServiceConfig};
 use crate::mcp::{RawJson, raw};
+use crate::monitor::Capacity;
 use crate::util::memory::Memory;
 use crate::util::open_files::OpenFiles;
 
@@ -49,12 +50,17 @@ pub(super) fn worker_threads(config: &Config) -> usize {
     }
 }
 
+/// Client connections that this node can hold.
+pub(super) fn capacity(config: &Config, files: &FilesPlan) -> Capacity {
+    let configured = config.sections.http.connections_max.min(config.sections.connections.per_node);
+    Capacity { configured, actual: configured.min(clamp(files.clients)) }
+}
+
 /// The sections for serving clients, with `http.connections_max` limited by `connections.per_node` and by the
 /// open files of this process.
 pub(super) fn service(launch: &Launch, files: &FilesPlan) -> ServiceConfig {
     let mut config = ServiceConfig::from(&launch.config.sections);
-    let connections_max = config.http.connections_max.min(config.connections.per_node);
-    config.http.connections_max = connections_max.min(clamp(files.clients));
+    config.http.connections_max = capacity(&launch.config, files).actual;
     if let Some(bytes) = Memory::read().bytes() {
         let part = |of: u64| usize::try_from(bytes / of).unwrap_or(usize::MAX);
         let bodies = part(BODIES_PART).max(config.http.body_bytes_max);

@@ -25,7 +25,7 @@ use crate::cluster::config_drift::ConfigDrift;
 use crate::cluster::quota::{GuaranteeFile, ShareKeeper, ShareOptions};
 use crate::cluster::relay_routes::WaitingCalls;
 use crate::cluster::{drain, leader_log, metrics_sync};
-use crate::config::ServiceConfig;
+use crate::config::{Config, FilesPlan, ServiceConfig};
 use crate::exchange::{Exchange, ExchangeOptions, LISTENERS_MAX};
 use crate::monitor::{ClusterMetrics, Recorder};
 use crate::net::{Clients, Ending, Listener, ListenerOptions};
@@ -96,7 +96,7 @@ async fn run_node(launch: Launch, bound: Bound, control: &Handle) -> Result<(), 
     let (gate, share) = keep_share(&launch, &replica, service.http.connections_max, control);
     let upstreams = Arc::new(upstreams::start(config, &files, &gate, waiting.states.clone())?);
     let comparing = drift.clone().watch(upstreams.clone(), replica.handle());
-    let source = status_source(&launch, gate, &replica, readiness, (upstreams.clone(), drift, cluster));
+    let source = node_state(config, &files, gate, &replica, readiness, (upstreams.clone(), drift, cluster));
     let telling = metrics_sync::send(source.clone());
     let telemetry = Telemetry::start(config, &source, control, &ending.drain)?;
     let mut tasks = JoinSet::new();
@@ -256,15 +256,16 @@ fn load_identity(launch: &Launch) -> Result<(NodeIdentity, ClusterSecret), NodeE
     Ok((identity, ClusterSecret::open(&config.secret_file, false)?))
 }
 
-fn status_source(
-    launch: &Launch,
+fn node_state(
+    config: &Config,
+    files: &FilesPlan,
     gate: Gate,
     replica: &Replica,
     readiness: Readiness,
     (upstreams, drift, cluster): (Arc<Upstreams>, ConfigDrift, ClusterMetrics),
 ) -> Arc<NodeState> {
-    let config = &launch.config;
     Arc::new(NodeState {
+        capacity: options::capacity(config, files),
         replica: replica.handle(),
         recorder: Arc::new(Recorder::new(gate.metrics().clone())),
         cluster,
@@ -308,7 +309,7 @@ async fn sample(source: Arc<NodeState>, stop: CancellationToken) {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::config::{Config, Sources};
+    use crate::config::Sources;
     use crate::util::open_files::OpenFiles;
 
     #[tokio::test(flavor = "multi_thread")]

@@ -3,6 +3,7 @@
 `ERLMCP_PAIRS=5` and `ERLMCP_IDLE_S=60` switch on the two measurements that take minutes; `run.sh --full` sets both.
 """
 
+import json
 import multiprocessing
 import os
 import statistics
@@ -11,7 +12,7 @@ import time
 
 import pytest
 import test_collector
-from node import BINARY, need, wait_for
+from node import BINARY, need, request, wait_for
 from otlp import Collector
 from test_collector import Calls, started
 
@@ -76,7 +77,7 @@ def test_the_exchange_of_metrics_at_an_idle_node(new_cluster, tmp_path, measured
         cluster.directory.mkdir()
         cluster.script("start")
         time.sleep(5)
-        cpu_s = lambda: sum(cluster.status(node)["nodes"][node - 1]["process_cpu_seconds"] for node in cluster.ids())
+        cpu_s = lambda: sum(json.loads(request(f"{cluster.url(node)}/cluster/members")[2])["nodes"][node - 1]["process_cpu_seconds"] for node in cluster.ids())
         before = cpu_s()
         time.sleep(IDLE_S)
         per_node = (cpu_s() - before) / 4 / IDLE_S

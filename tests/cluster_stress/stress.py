@@ -42,7 +42,7 @@ class Stress(Cluster):
 
     def connected(self):
         """Clients of all nodes, as node 1 counts them."""
-        return sum(sum(one.get("connections_open", {}).values()) for one in self.status(1)["nodes"])
+        return self.status(1)["connections"]["in_use"]
 
     def load(self, verb, size, *words, nodes=None):
         """Starts load on the cluster; ask the result for `report`."""

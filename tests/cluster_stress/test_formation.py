@@ -5,13 +5,13 @@ import json
 from node import request, wait_for
 
 # The pages for programs, see docs/operations.md.
-PAGES = ["status", "members", "connections", "throughput", "latency", "quota"]
+PAGES = ["members", "connections", "throughput", "latency", "quota"]
 
 
 def test_every_node_reaches_every_other(whole, row):
     ids = list(whole.ids())
     for node in ids:
-        reached = lambda node=node: sorted(one["node"] for one in whole.status(node)["nodes"] if one["state"] != "unreachable")
+        reached = lambda node=node: sorted(one["id"] for one in whole.status(node)["members"] if one["report"])
         wait_for(f"node {node} shows all nodes", lambda: reached() == ids)
     row(len(ids), len(ids), "", "each node has the metrics of all")
 
@@ -19,7 +19,7 @@ def test_every_node_reaches_every_other(whole, row):
 def test_an_admin_request_given_to_one_node_acts_on_all(whole, row):
     """No node admits a connection beyond a limit that another node was given."""
     limit, clients = 400, 600
-    before = whole.status(1)["quota"]["connections"]
+    before = whole.status(1)["connections"]["limit"]
     assert whole.cli("quota", "set", "--connections", str(limit), "--url", whole.url(2)).returncode == 0
     try:
         for node in whole.ids():

@@ -28,12 +28,43 @@ def test_four_nodes_form_a_cluster_and_each_responds(new_cluster, measured):
     printed = cluster.script("start")
     measured["formed_s"] = time.monotonic() - start
     assert formed(cluster) and "refused" not in printed, printed
+    assert [cluster.status(node)["health"] for node in cluster.ids()] == ["ok"] * 4
+    assert "nodes        4 of 4 ready\nconnections  0 of 100000\nupstreams    none\n" in printed, printed
+    assert list(cluster.status(1))[:5] == ["health", "leader", "nodes", "connections", "upstreams"]
     roles = sorted(member["role"] for member in cluster.status(1)["members"])
     assert roles == ["learner", "voter", "voter", "voter"]
     for node in cluster.ids():
         result = call_tool(cluster.url(node), "echo", {"text": f"through {node}"})
         assert f"through {node}" in json.dumps(result)
-    assert "formed" in cluster.script("status")
+    assert "health       ok" in cluster.script("status")
+
+
+def test_status_wait_ends_only_when_every_node_reports_a_healthy_cluster(new_cluster):
+    cluster = new_cluster()
+    cluster.script("start")
+    assert cluster.cli("drain", "--id", "3").returncode == 0
+    assert cluster.cli("status", "--wait").returncode == 0, "a drained node is healthy"
+    # For three seconds the others still have its last report, which is healthy.
+    cluster.kill(4)
+    done = cluster.cli("status", "--wait", "5")
+    assert done.returncode == 1 and "not healthy after 5 s" in done.stderr and "node 4 is unreachable" in done.stderr, done
+    with ThreadPoolExecutor() as pool:
+        waiting = pool.submit(cluster.cli, "status", "--wait", "3600", "--json", "--id", "4")
+        cluster.script("start")
+        assert json.loads(waiting.result().stdout)["nodes"] == {"ready": 3, "total": 4}
+
+
+@pytest.mark.parametrize(
+    "key, value, capacity, warns", [("PER_NODE", 25_000, 1488, True), ("PER_NODE", 1488, 1488, False), ("GLOBAL", 1488, 1488, False)]
+)
+def test_status_warns_only_if_open_files_lower_the_capacity(new_node, key, value, capacity, warns):
+    node = new_node(extra_environment={f"ERLMCP_CONNECTIONS_{key}": str(value)})
+    command = node.command
+    node.command = lambda *words: ["prlimit", "--nofile=2000", *command(*words)]
+    node.init()
+    node.start().wait_ready()
+    assert json.loads(node.run("status", "--json").stdout)["connections"]["capacity"] == capacity
+    assert (f"open files lower the capacity to {capacity} connections" in node.run("status").stdout) == warns
 
 
 def test_rolling_restarts_each_node_and_start_names_what_is_wrong(new_cluster, new_node, tmp_path):

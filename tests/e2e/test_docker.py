@@ -88,7 +88,7 @@ class Containers:
 
     def is_whole(self):
         return all(
-            self.status(node)["node"]["ready"] and self.status(node)["cluster"]["health"] == "ok" for node in range(1, NODES + 1)
+            self.status(node)["node"]["ready"] and self.status(node)["health"] == "ok" for node in range(1, NODES + 1)
         )
 
 
@@ -111,6 +111,8 @@ def cluster(tmp_path_factory):
         need("there is no image of HAProxy" not in done.stderr or "cannot fetch" not in done.stderr, "no HAProxy: neither a registry nor apt has it")
         assert done.returncode == 0, done.stdout + done.stderr
         containers.printed = done.stdout
+        # What a user's curl gets next, from one node after the other.
+        containers.first_health = [json.loads(request(f"http://{containers.prefix}.{node + 1}:8080/cluster/status")[2])["health"] for node in range(1, NODES + 1)]
         yield containers
     finally:
         # Here the end of all tests looks for panics.
@@ -197,6 +199,10 @@ def test_nodes_are_small_ready_and_not_root(cluster):
                                             for n in range(1, NODES + 1)))
 
 
+def test_every_node_reports_a_healthy_cluster_when_the_script_ends(cluster):
+    assert "health       ok" in cluster.printed and cluster.first_health == ["ok"] * NODES, cluster.printed
+
+
 def test_without_a_registry_the_script_says_so_and_makes_the_image_of_haproxy(cluster):
     image = docker("inspect", "--format", "{{.Config.Image}}", f"{PROJECT}-haproxy").stdout.strip()
     is_pulled = docker("image", "inspect", "haproxy:3.2").returncode == 0
@@ -209,7 +215,7 @@ def test_without_a_registry_the_script_says_so_and_makes_the_image_of_haproxy(cl
 
 def test_status_and_logs_print_the_state_of_the_cluster(cluster):
     status = cluster.ok("status")
-    assert status.count(" ready ") == NODES and "172." in status and "formed" in status, status
+    assert status.count(" ready ") == NODES and "172." in status and "health       ok" in status, status
     assert "started" in cluster.ok("logs", "2")
     assert cluster.script("logs", "9").returncode == 1
     other = [line for line in cluster.ok("logs", "1").splitlines() if not line.startswith("{")]

@@ -71,7 +71,7 @@ def place(root, tmp_path_factory):
 def healthy(place):
     """Before each case the cluster is as it should be."""
     watch = Watch(place.crowd, namespace_of=place.namespace)
-    is_well = lambda: all(place.ready(node) and status_of(place, node)["cluster"]["health"] == "ok" for node in place.ids())
+    is_well = lambda: all(place.ready(node) and status_of(place, node)["health"] == "ok" for node in place.ids())
     wait_for("all nodes are well, with their clients", lambda: watch.now() == CLIENTS * place.nodes and is_well(), every=0.2)
 
 
@@ -106,7 +106,7 @@ def test_two_slow_disks_close_no_client_and_write_no_more(place, ms, measured):
     try:
         # With 3 s for each write there are moments in which no majority has responded for a while.
         healths = ["degraded", "no quorum"] if ms == 3_000 else ["degraded"]
-        endure(place, until=lambda status: status["cluster"]["health"] in healths and "disk is slow" in str(status["problems"]))
+        endure(place, until=lambda status: status["health"] in healths and "disk is slow" in str(status["problems"]))
         written = status_of(place, 4)["last_log"] - before
         assert written < 4 * (time.monotonic() - began), "a slow disk got more to write than a fast one"
         # With 3 s for each write a change takes up to 6 s, and an admin request waits for 5 s.

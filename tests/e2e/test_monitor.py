@@ -150,11 +150,12 @@ def test_a_killed_node_is_shown_as_gone_and_no_rate_jumps_when_it_returns(new_cl
 
             def seen(node):
                 status = cluster.status(node)
-                row = next(row for row in status["nodes"] if row["node"] == dead)
+                page = part(cluster, node, "connections")
+                row = next(row for row in page["nodes"] if row["node"] == dead)
                 state = next(member["state"] for member in status["members"] if member["id"] == dead)
                 is_gone = row["state"] == state == "unreachable" and status["cluster"]["missing_nodes"] == [dead]
-                assert ("connections_open" in row) != (dead in status["cluster"]["missing_nodes"]), row
-                return is_gone and status["cluster"]["health"] == "degraded"
+                assert ("connections_open" in row) != (dead in page["cluster"]["missing_nodes"]), row
+                return is_gone and status["health"] == "degraded"
 
             with measured.timed("unreachable_s"):
                 for node in others:

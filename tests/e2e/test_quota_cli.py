@@ -35,7 +35,7 @@ def test_the_limit_is_shown_and_set_through_any_node(new_cluster, tmp_path):
     assert (change["connections_before"], change["connections"]) == (40_000, 7)
     assert (change["lease_ms_before"], change["lease_ms"]) == (30_000, 8_000)
     assert (change["guaranteed_percent_before"], change["guaranteed_percent"]) == (100, 50)
-    assert show(cluster, 2)["lease_ms"] == 8_000 and cluster.status(2)["quota"] == {"connections": 7}
+    assert show(cluster, 2)["lease_ms"] == 8_000 and cluster.status(2)["connections"]["limit"] == 7
     page = cluster.cli("quota", "show", "--verbose", "--id", "2").stdout
     assert page.startswith("limit 7: ") and "lease 8 s, 50 % guaranteed" in page.splitlines()[0] and "REASON" in page, page
 

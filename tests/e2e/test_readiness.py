@@ -29,9 +29,9 @@ def test_without_a_majority_nodes_stay_ready_and_say_what_they_serve(new_cluster
     for node in left:
         assert call_tool(cluster.url(node), "echo", {"text": "x"})
         status = cluster.status(node)
-        assert status["cluster"]["health"] == "no quorum" and status["leader"] is None
+        assert status["health"] == "no quorum" and status["leader"] is None
         kept = status["connections"]["guaranteed_here"]
-        assert kept == status["connections"]["limit_here"] > 0, status["connections"]
+        assert kept == status["connections"]["share_here"] > 0, status["connections"]
         page = cluster.cli("status", "--url", cluster.url(node)).stdout
         assert "no leader" in page, page
         assert f"too few voting nodes respond; this node goes on serving up to {kept} clients" in re.sub(r"\s+", " ", page), page

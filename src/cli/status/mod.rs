@@ -3,6 +3,7 @@
 //! A page shows the view of one node and names that node. Drawing is a pure function of the response.
 
 mod draw;
+mod wait;
 
 use std::io::IsTerminal as _;
 use std::time::Duration;
@@ -18,6 +19,8 @@ use super::error::CliError;
 use super::http::{CallError, HttpResponse};
 use super::paint::{Paint, print, printable};
 
+const PATH: &str = "/cluster/status";
+
 /// Time between two drawings of `--watch`.
 const WATCH_EVERY: Duration = Duration::from_secs(1);
 
@@ -32,12 +35,15 @@ pub(super) async fn status(args: &StatusArgs) -> Result<String, CliError> {
     if args.watch {
         return watch(&candidates, args.client.json).await;
     }
-    status_once(&candidates, args.client.json).await
+    let response = match args.wait {
+        Some(seconds) => wait::until_healthy(|| client::get(&candidates, PATH), seconds).await?,
+        None => client::get(&candidates, PATH).await?,
+    };
+    status_page(response, args.client.json)
 }
 
-async fn status_once(candidates: &[Candidate], json: bool) -> Result<String, CliError> {
-    let draw = |url: &str, status: Status| draw::status(&status, url, Paint::for_stdout());
-    page(client::get(candidates, "/cluster/status").await?, json, draw)
+fn status_page(response: (String, HttpResponse), json: bool) -> Result<String, CliError> {
+    page(response, json, |url, status: Status| draw::status(&status, url, Paint::for_stdout()))
 }
 
 /// Draws the report that the node at the URL sent; with `json` it is printed as it came.
@@ -69,7 +75,8 @@ async fn watch(candidates: &[Candidate], json: bool) -> Result<String, CliError>
             _ = tokio::signal::ctrl_c() => return Ok(String::new()),
             _ = ticks.tick() => {}
         }
-        let frame = match status_once(candidates, json).await {
+        let frame = match client::get(candidates, PATH).await.and_then(|response| status_page(response, json))
+        {
             Ok(frame) => frame,
             Err(error @ (CliError::NoNode { .. } | CliError::Call(_))) if redraws => format!("{error}\n"),
             Err(error) => return Err(error),
