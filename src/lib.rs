@@ -32,4 +32,5 @@ pub mod auth;
 
 pub mod config;
 pub mod telemetry;
+
 pub mod util;

@@ -1,24 +1,21 @@
-//! A very small HTTP client for asking a node: one request, one bounded response, one deadline.
+//! Requests of the command line to a node: one request, one bounded response, one deadline.
 //!
-//! Plain HTTP only, because nodes listen on loopback or behind a proxy. The token is sent in a header, never
-//! in a URL or a message. A node of this machine is asked through its socket first, which clients cannot fill
-//! and which needs no token.
+//! The token is sent in a header, never in a URL or a message, and never to a proxy of the environment or to
+//! the target of a redirect. A node of this machine is asked through its socket first, which clients cannot
+//! fill and which needs no token.
 
 use std::error::Error;
-use std::io::ErrorKind;
+use std::io::{self, ErrorKind};
 use std::path::Path;
 use std::time::Duration;
 
 use bytes::Bytes;
-use http::uri::Authority;
-use http::{Method, Request, StatusCode, Uri, header};
-use http_body_util::{BodyExt as _, Full, Limited};
-use hyper::client::conn::http1;
-use hyper_util::rt::TokioIo;
-use tokio::net::{TcpStream, UnixStream};
+use http::{Method, StatusCode, header};
+use reqwest::Url;
 
 use crate::admin::socket_path;
-use crate::net::Stream;
+use crate::upstream::tls;
+use crate::util::http_client;
 
 /// Time limit for reading a state. A node that needs longer has a problem.
 const VIEW_TIMEOUT: Duration = Duration::from_secs(5);
@@ -37,7 +34,9 @@ const RESPONSE_BYTES_MAX: usize = 16 * 1024 * 1024;
 #[derive(Debug, thiserror::Error)]
 pub enum CallError {
     /// The address is not one we can call.
-    #[error("\"{url}\" is not the address of a node; it must look like http://127.0.0.1:8080")]
+    #[error(
+        "\"{url}\" is not the address of a node; it must look like http://127.0.0.1:8080 or https://HOST"
+    )]
     Address {
         /// Address as it was given.
         url: String,
@@ -48,6 +47,16 @@ pub enum CallError {
         /// URL of the call.
         url: String,
         /// Why not.
+        reason: String,
+    },
+    /// The TLS handshake failed.
+    #[error(
+        "cannot connect to {url} by TLS ({reason}). To trust a private CA, name its file in SSL_CERT_FILE"
+    )]
+    Tls {
+        /// URL of the call.
+        url: String,
+        /// Reason.
         reason: String,
     },
     /// The node's socket belongs to another user.
@@ -83,7 +92,7 @@ pub(super) struct HttpResponse {
     pub(super) body: Bytes,
 }
 
-/// Route to a node.
+/// Where a node is reached.
 #[derive(Clone, Copy)]
 pub(super) enum Endpoint<'a> {
     /// A URL, and the admin token for an operator's request.
@@ -116,62 +125,67 @@ async fn exchange(
     path: &str,
     body: Option<Vec<u8>>,
 ) -> Result<HttpResponse, CallError> {
+    // A long path leads through `_dir`, which must stay open.
+    let (base, socket, _dir) = match endpoint {
+        Endpoint::Url(..) => (url, None, None),
+        Endpoint::Socket(dir) => {
+            let (socket, dir) = socket_path(dir).map_err(|error| not_connected(endpoint, url, &error))?;
+            ("http://localhost", Some(socket), dir)
+        }
+    };
+    let target = target(base, path).ok_or_else(|| CallError::Address { url: url.to_string() })?;
+    let not_prepared = |reason| CallError::Unreachable { url: url.to_string(), reason };
+    let mut client = http_client::builder(tls(target.as_str(), None).map_err(not_prepared)?);
+    if let Some(socket) = socket {
+        client = client.unix_socket(socket);
+    }
+    let client = client.connect_timeout(CONNECT_TIMEOUT).build();
+    let mut request = client
+        .map_err(|error| not_prepared(root_cause(&error)))?
+        .request(if body.is_some() { Method::POST } else { Method::GET }, target)
+        .header(header::CONTENT_TYPE, "application/json")
+        .header(header::ACCEPT, "application/json")
+        .body(body.unwrap_or_default());
+    if let Endpoint::Url(_, Some(token)) = endpoint {
+        request = request.bearer_auth(token);
+    }
     let broken =
         |error: &(dyn Error + 'static)| CallError::Broken { url: url.to_string(), reason: root_cause(error) };
-    let bad = || CallError::Address { url: url.to_string() };
-    let mut request = Request::builder()
-        .method(if body.is_some() { Method::POST } else { Method::GET })
-        .header(header::CONTENT_TYPE, "application/json")
-        .header(header::ACCEPT, "application/json");
-    let (stream, host, base) = match endpoint {
-        Endpoint::Url(_, token) => {
-            let uri: Uri = url.parse().map_err(|_| bad())?;
-            let host = uri.authority().filter(|_| uri.scheme_str() == Some("http")).ok_or_else(bad)?;
-            request = match token {
-                Some(token) => request.header(header::AUTHORIZATION, format!("Bearer {token}")),
-                None => request,
-            };
-            (connect(url, host).await?, host.to_string(), uri.path().trim_end_matches('/').to_string())
-        }
-        Endpoint::Socket(dir) => (open(url, dir).await?, "localhost".to_string(), String::new()),
-    };
-    let request = request.uri(format!("{base}{path}")).header(header::HOST, host);
-    let request = request.body(Full::<Bytes>::from(body.unwrap_or_default())).map_err(|_| bad())?;
-    let shaken = http1::handshake(TokioIo::new(stream)).await;
-    let (mut sender, connection) = shaken.map_err(|error| broken(&error))?;
-    tokio::spawn(connection);
-    let response = sender.send_request(request).await.map_err(|error| broken(&error))?;
-    let status = response.status();
-    let body = Limited::new(response.into_body(), RESPONSE_BYTES_MAX).collect().await;
-    Ok(HttpResponse { status, body: body.map_err(|error| broken(error.as_ref()))?.to_bytes() })
+    let response = request.send().await.map_err(|error| match error {
+        error if error.is_connect() => not_connected(endpoint, url, &error),
+        error if error.is_builder() => not_prepared(root_cause(&error)),
+        error => broken(&error),
+    })?;
+    let response = http_client::read(response, RESPONSE_BYTES_MAX).await.map_err(|error| broken(&*error))?;
+    Ok(HttpResponse { status: response.status(), body: response.into_body() })
 }
 
-async fn connect(url: &str, host: &Authority) -> Result<Stream, CallError> {
-    let unreachable = |reason| CallError::Unreachable { url: url.to_string(), reason };
-    let name = host.host().trim_matches(['[', ']']);
-    let connecting = TcpStream::connect((name, host.port_u16().unwrap_or(80)));
-    match tokio::time::timeout(CONNECT_TIMEOUT, connecting).await {
-        Ok(stream) => stream.map(Stream::Left).map_err(|error| unreachable(root_cause(&error))),
-        Err(_) => Err(unreachable(format!("no connection in {} s", CONNECT_TIMEOUT.as_secs()))),
+/// `path` below `base`; `None` unless `base` is an HTTP or HTTPS URL without a query.
+fn target(base: &str, path: &str) -> Option<Url> {
+    let base = Url::parse(base).ok().filter(|url| url.query().is_none() && url.fragment().is_none())?;
+    let mut target = Some(base.clone()).filter(|url| matches!(url.scheme(), "http" | "https"))?;
+    target.set_path(&format!("{}{path}", base.path().trim_end_matches('/')));
+    Some(target)
+}
+
+/// The error of a request that was not sent.
+fn not_connected(endpoint: Endpoint<'_>, url: &str, error: &(dyn Error + 'static)) -> CallError {
+    let (url, cause) = (url.to_string(), http_client::root_cause(error));
+    let kind = cause.downcast_ref::<io::Error>().map(io::Error::kind);
+    match endpoint {
+        Endpoint::Socket(_) if kind == Some(ErrorKind::PermissionDenied) => CallError::NotOwner { dir: url },
+        _ if cause.is::<rustls::Error>() => CallError::Tls { url, reason: cause.to_string() },
+        _ if error.downcast_ref().is_some_and(reqwest::Error::is_timeout) => CallError::Unreachable {
+            url,
+            reason: format!("no connection in {} s", CONNECT_TIMEOUT.as_secs()),
+        },
+        _ => CallError::Unreachable { url, reason: root_cause(error) },
     }
-}
-
-async fn open(url: &str, node_dir: &Path) -> Result<Stream, CallError> {
-    let failed = |error: std::io::Error| match error.kind() {
-        ErrorKind::PermissionDenied => CallError::NotOwner { dir: url.to_string() },
-        _ => CallError::Unreachable { url: url.to_string(), reason: root_cause(&error) },
-    };
-    let (socket, _dir) = socket_path(node_dir).map_err(failed)?;
-    UnixStream::connect(socket).await.map(Stream::Right).map_err(failed)
 }
 
 /// The innermost reason, in the system's words but without its number.
 fn root_cause(error: &(dyn std::error::Error + 'static)) -> String {
-    let mut cause = error;
-    while let Some(inner) = cause.source() {
-        cause = inner;
-    }
-    let text = cause.to_string();
+    let text = http_client::root_cause(error).to_string();
     text.split(" (os error").next().unwrap_or(&text).to_lowercase()
 }
 
@@ -211,6 +225,14 @@ mod tests {
     }
 
     #[tokio::test]
+    async fn a_redirect_is_not_followed() {
+        let (url, server) = serve("HTTP/1.1 307 X\r\nlocation: /other\r\ncontent-length: 0\r\n\r\n");
+        let response = send(Endpoint::Url(&url, Some("t0ken")), "/", Some(Vec::new())).await.unwrap();
+        assert_eq!(response.status, StatusCode::TEMPORARY_REDIRECT);
+        server.join().unwrap();
+    }
+
+    #[tokio::test]
     async fn a_failed_connection_is_reported_with_address_and_reason() {
         let listener = TcpListener::bind("127.0.0.1:0").unwrap();
         let url = format!("http://{}", listener.local_addr().unwrap());
@@ -229,7 +251,7 @@ mod tests {
 
     #[tokio::test]
     async fn an_address_that_is_none_is_refused() {
-        for url in ["https://h", "127.0.0.1:8080", "http://"] {
+        for url in ["ftp://h", "127.0.0.1:8080", "localhost:8080", "http://", "http://h?x"] {
             let error = send(Endpoint::Url(url, None), "/", None).await.unwrap_err();
             assert!(matches!(error, CallError::Address { .. }), "{url}: {error}");
         }

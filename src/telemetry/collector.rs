@@ -8,9 +8,6 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
-use hyper_rustls::HttpsConnectorBuilder;
-use hyper_util::client::legacy::Client;
-use hyper_util::rt::TokioExecutor;
 use opentelemetry::{Key, KeyValue};
 use opentelemetry_otlp::{SpanExporter, WithExportConfig, WithHttpConfig};
 use opentelemetry_sdk::Resource;
@@ -26,6 +23,7 @@ use super::otlp_metrics::{self, Times};
 use super::signal::{Signal, SignalClient, variable};
 use super::spans::Sampling;
 use crate::telemetry::metrics::Registry;
+use crate::util::http_client;
 
 /// Interval at which the node looks whether the collector is well, and the first backoff after it was not.
 const LOOK_EVERY: (Duration, Duration) = (Duration::from_secs(60), Duration::from_secs(1));
@@ -72,9 +70,8 @@ impl Collector {
     /// # Errors
     /// The endpoint is not a URL.
     pub fn new(options: CollectorOptions, runtime: &Handle) -> Result<(Collector, Traces), CollectorError> {
-        let connector =
-            HttpsConnectorBuilder::new().with_tls_config(options.tls).https_or_http().enable_http1();
-        let connections = Client::builder(TokioExecutor::new()).build(connector.build());
+        let connections = http_client::builder(options.tls).build();
+        let connections = connections.map_err(|error| CollectorError(format!("otlp_endpoint: {error}")))?;
         let client = |signal: Signal| {
             let (endpoint, is_fixed) = (&options.endpoint, options.is_fixed);
             let client = || SignalClient::new(signal, endpoint, is_fixed, connections.clone(), runtime);

@@ -11,21 +11,16 @@ use flate2::Compression;
 use flate2::write::GzEncoder;
 use http::header::{CONTENT_ENCODING, CONTENT_LENGTH, CONTENT_TYPE};
 use http::{HeaderMap, HeaderName, HeaderValue, Request, Response, Uri};
-use http_body_util::{BodyExt, Full, Limited};
-use hyper_rustls::HttpsConnector;
-use hyper_util::client::legacy::Client;
-use hyper_util::client::legacy::connect::HttpConnector;
 use opentelemetry_http::{HttpClient, HttpError};
 use percent_encoding::percent_decode_str;
 use tokio::runtime::Handle;
+
+use crate::util::http_client;
 
 /// Time for one request with its response, if no variable has another one.
 const SEND_TIME_MS: u64 = 10_000;
 /// The longest response that is read.
 const RESPONSE_BYTES_MAX: usize = 64 * 1024;
-
-/// Connections to collectors.
-pub(super) type HttpPool = Client<HttpsConnector<HttpConnector>, Full<Bytes>>;
 
 /// A kind of data. Each can have variables of its own.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -71,7 +66,7 @@ pub(super) struct SignalClient {
     headers: HeaderMap,
     is_compressed: bool,
     time: Duration,
-    connections: HttpPool,
+    connections: reqwest::Client,
     runtime: Handle,
 }
 
@@ -85,7 +80,7 @@ impl SignalClient {
         signal: Signal,
         endpoint: &str,
         is_fixed: bool,
-        connections: HttpPool,
+        connections: reqwest::Client,
         runtime: &Handle,
     ) -> Result<SignalClient, String> {
         let own = signal.own_variable("ENDPOINT").filter(|_| !is_fixed);
@@ -146,14 +141,8 @@ pub(super) struct NotSent {
 
 impl NotSent {
     fn of(error: &(dyn Error + 'static), url: &Uri) -> NotSent {
-        let is_absent = error
-            .downcast_ref::<hyper_util::client::legacy::Error>()
-            .is_some_and(hyper_util::client::legacy::Error::is_connect);
-        let mut first = error;
-        while let Some(cause) = first.source() {
-            first = cause;
-        }
-        let mut reason = first.to_string();
+        let is_absent = error.downcast_ref().is_some_and(reqwest::Error::is_connect);
+        let mut reason = http_client::root_cause(error).to_string();
         if url.port_u16() == Some(4317) {
             reason += "; port 4317 is usually for gRPC, and this is OTLP over HTTP, which has port 4318";
         }
@@ -207,9 +196,7 @@ impl HttpClient for SignalClient {
         request.headers_mut().insert(CONTENT_LENGTH, length);
         let (connections, time) = (self.connections.clone(), self.time);
         let exchange = async move {
-            let (head, body) = connections.request(request.map(Full::new)).await?.into_parts();
-            let body = Limited::new(body, RESPONSE_BYTES_MAX).collect().await?.to_bytes();
-            Ok(Response::from_parts(head, body))
+            http_client::read(connections.execute(request.try_into()?).await?, RESPONSE_BYTES_MAX).await
         };
         // The SDK asks on a thread without a runtime, which sockets and timers need.
         let sent = self.runtime.spawn(async move { tokio::time::timeout(time, exchange).await });

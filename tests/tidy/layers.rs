@@ -18,7 +18,8 @@ const ROWS: &[&[&str]] = &[
     &["admission", "session", "monitor"],
     &["api", "mcp"],
     &["auth"],
-    &["config", "telemetry", "util"],
+    &["config", "telemetry"],
+    &["util"],
 ];
 
 fn row(folder: &str) -> Option<usize> {
