@@ -86,10 +86,12 @@ class Containers:
         """Last log lines of all nodes, without those that are only information."""
         return "\n".join([line for line in self.script("logs").stdout.splitlines() if '"INFO"' not in line][-40:])
 
-    def is_whole(self):
-        return all(
-            self.status(node)["node"]["ready"] and self.status(node)["health"] == "ok" for node in range(1, NODES + 1)
-        )
+    def wait_whole(self):
+        """Waits until every node is ready and reports a healthy cluster. A failure names what is missing."""
+        words = ["docker", "exec", name(1), "erlmcp-node", "status", "--json", "--wait", str(TIMEOUT)]
+        done = subprocess.run(words, capture_output=True, text=True, timeout=RUN_TIMEOUT)
+        assert done.returncode == 0, f"{done.stderr}\n{self.warnings()}"
+        assert json.loads(done.stdout)["nodes"] == {"ready": NODES, "total": NODES}
 
 
 def free_prefix():
@@ -316,7 +318,7 @@ def test_the_leader_killed_no_call_fails_once_the_proxy_has_noticed_and_it_comes
     before = started()
     assert cluster.ok("start").count("replaced") == 1
     assert started() == before and len(before) == NODES, "a second start changes nothing that runs"
-    wait_for("it has caught up", cluster.is_whole)
+    cluster.wait_whole()
 
 
 @pytest.mark.skipif("ERLMCP_DOCKER_FAULTS" not in os.environ, reason="optional: ERLMCP_DOCKER_FAULTS=1 kills two of three voters in containers")
@@ -331,7 +333,7 @@ def test_two_of_three_voters_killed_only_their_calls_fail(cluster, callers, meas
     are_served(callers, seconds=9)
     measured["last_failure_s"] = last_failure_s(callers, killed)
     cluster.ok("start")
-    wait_for("all are back", cluster.is_whole)
+    cluster.wait_whole()
 
 
 def test_a_node_that_was_cut_off_rejoins_and_the_others_serve(cluster, callers, measured):
@@ -344,7 +346,7 @@ def test_a_node_that_was_cut_off_rejoins_and_the_others_serve(cluster, callers, 
     are_served(callers)
     measured["last_failure_s"] = last_failure_s(callers, cut)
     assert docker("network", "connect", "--ip", address, "--alias", "node2", f"{PROJECT}_net", name(2)).returncode == 0
-    wait_for("it is a member again", cluster.is_whole)
+    cluster.wait_whole()
 
 
 def member(status, node):

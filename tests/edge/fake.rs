@@ -126,6 +126,7 @@ impl Fake {
         self.served.load(Ordering::SeqCst)
     }
 
+    #[allow(clippy::too_many_lines, reason = "one arm for each tool")]
     async fn call(
         &self,
         request: &Request,

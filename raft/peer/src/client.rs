@@ -3,7 +3,7 @@
 //! Each [`PeerChannel`] has its own connections, so a heartbeat never waits behind a snapshot. Callers set
 //! the time limit of every request. Independent of Raft: sessions are relayed over it too.
 
-use std::collections::HashMap;
+use std::collections::{HashMap, HashSet};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -17,6 +17,7 @@ use hyper_util::client::legacy::connect::dns::GaiResolver;
 use hyper_util::client::legacy::connect::{Connect, HttpConnector};
 use hyper_util::rt::{TokioExecutor, TokioTimer};
 use parking_lot::Mutex;
+use tokio::time::timeout;
 
 use crate::auth::{PeerAuth, TurnedAway};
 use crate::causes::with_causes;
@@ -91,6 +92,8 @@ pub struct PeerClient {
     auth: PeerAuth,
     lanes: Arc<[Pool; 5]>,
     clocks: Arc<Mutex<HashMap<String, i64>>>,
+    /// Addresses with a heartbeat that goes on after its timeout.
+    late: Arc<Mutex<HashSet<String>>>,
 }
 
 impl PeerClient {
@@ -101,6 +104,7 @@ impl PeerClient {
             auth,
             lanes: Arc::new(std::array::from_fn(|_| pool(GaiResolver::new()))),
             clocks: Arc::default(),
+            late: Arc::default(),
         }
     }
 
@@ -139,31 +143,13 @@ impl PeerClient {
         body: Bytes,
         time: Duration,
     ) -> Result<Bytes, PeerError> {
-        let exchange = async {
-            let mut request = Request::new(body);
-            *request.method_mut() = Method::POST;
-            let (response, proven) = self.request(target, channel, path, request).await?;
-            let (head, body) = response.into_parts();
-            let bytes_max =
-                if channel == PeerChannel::Relay { RELAYED_BYTES_MAX } else { RESPONSE_BYTES_MAX };
-            let body = read_response(&target.address, body, bytes_max).await?;
-            if !proven.is_body(&body) {
-                return Err(lost(&target.address, "the response is not the one that was signed".to_owned()));
-            }
-            if head.status.is_success() {
-                Ok(body)
-            } else {
-                Err(PeerError::Refused {
-                    address: target.address.clone(),
-                    refusal: refusal(head.status, &body),
-                })
-            }
-        };
         let begin_ms = self.auth.clock.uptime_ms();
-        let response = match tokio::time::timeout(time, exchange).await {
-            Ok(response) => response,
-            Err(_) => Err(lost(&target.address, format!("no response within {} ms", time.as_millis()))),
+        let response = match channel {
+            PeerChannel::Heartbeat => self.heartbeat(target, path, body, time).await,
+            _ => timeout(time, self.exchange(target, channel, path, body)).await.ok(),
         };
+        let late = || Err(lost(&target.address, format!("no response within {} ms", time.as_millis())));
+        let response = response.unwrap_or_else(late);
         // Responses of Raft wait for the disk of the other side, so they say nothing of the link.
         if let (PeerChannel::Control, Some(node)) = (channel, target.node) {
             match &response {
@@ -177,6 +163,55 @@ impl PeerClient {
             }
         }
         response
+    }
+
+    /// The response within `time`, if there is one.
+    ///
+    /// A heartbeat has less time than a slow name lookup or handshake may take. If its timeout ended the new
+    /// connection too, every heartbeat would begin another and none would arrive. So one late exchange for each
+    /// address goes on for [`CONNECT_TIME`], and leaves its connection to the next heartbeat.
+    async fn heartbeat(
+        &self,
+        target: &Target,
+        path: &str,
+        body: Bytes,
+        time: Duration,
+    ) -> Option<Result<Bytes, PeerError>> {
+        let (client, to, path) = (self.clone(), target.clone(), path.to_owned());
+        let mut exchange =
+            Box::pin(async move { client.exchange(&to, PeerChannel::Heartbeat, &path, body).await });
+        let response = timeout(time, &mut exchange).await.ok();
+        if response.is_none() && self.late.lock().insert(target.address.clone()) {
+            let (late, address) = (self.late.clone(), target.address.clone());
+            tokio::spawn(async move {
+                let _ = timeout(CONNECT_TIME, exchange).await;
+                late.lock().remove(&address);
+            });
+        }
+        response
+    }
+
+    async fn exchange(
+        &self,
+        target: &Target,
+        channel: PeerChannel,
+        path: &str,
+        body: Bytes,
+    ) -> Result<Bytes, PeerError> {
+        let mut request = Request::new(body);
+        *request.method_mut() = Method::POST;
+        let (response, proven) = self.request(target, channel, path, request).await?;
+        let (head, body) = response.into_parts();
+        let bytes_max = if channel == PeerChannel::Relay { RELAYED_BYTES_MAX } else { RESPONSE_BYTES_MAX };
+        let body = read_response(&target.address, body, bytes_max).await?;
+        if !proven.is_body(&body) {
+            return Err(lost(&target.address, "the response is not the one that was signed".to_owned()));
+        }
+        if head.status.is_success() {
+            Ok(body)
+        } else {
+            Err(PeerError::Refused { address: target.address.clone(), refusal: refusal(head.status, &body) })
+        }
     }
 
     /// Sends `request` to `path` and returns the response with its head, whatever its status, so

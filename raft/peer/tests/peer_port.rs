@@ -261,3 +261,24 @@ async fn a_refusal_carries_its_status() {
     assert_eq!((status, code.as_str(), message.as_str()), (StatusCode::CONFLICT, "taken", "it is taken"));
     server.stop().await;
 }
+
+#[tokio::test]
+async fn heartbeats_arrive_although_a_new_connection_takes_longer_than_their_timeout() {
+    let (_server, direct) = serve();
+    let heartbeat_time = Duration::from_millis(100);
+    let slow = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
+    let target = Target { address: slow.local_addr().unwrap().to_string(), node: direct.node };
+    tokio::spawn(async move {
+        while let Ok((mut near, _)) = slow.accept().await {
+            let mut far = TcpStream::connect(&direct.address).await.unwrap();
+            tokio::spawn(async move {
+                tokio::time::sleep(3 * heartbeat_time).await;
+                tokio::io::copy_bidirectional(&mut near, &mut far).await
+            });
+        }
+    });
+    let client = PeerClient::new(auth(1, SECRET));
+    let heartbeat = || client.post(&target, PeerChannel::Heartbeat, "/echo", Bytes::new(), heartbeat_time);
+    let arrived = async { while heartbeat().await.is_err() {} };
+    tokio::time::timeout(TIME, arrived).await.expect("no heartbeat got its response in time");
+}
