@@ -6,7 +6,7 @@
 #
 #   CI=true   a test that lacks something (root, Docker, the conformance suite) fails, and is not skipped
 #
-# docs/testing.md shows how to run single tests.
+# docs/internals/testing.md shows how to run single tests.
 # Exit codes: 0 all passed; 1 a test failed, or a tool is missing; 2 wrong usage.
 set -euo pipefail
 

@@ -1,7 +1,7 @@
 //! One MCP server to every client, however many machines stand behind it: the node as a library.
 //!
 //! Each group below is a layer, the highest first. A folder imports only from later groups, which
-//! `tests/tidy` checks. `docs/architecture.md` shows the path of a request through them.
+//! `tests/tidy` checks. `docs/internals/architecture.md` shows the path of a request through them.
 #![warn(clippy::expect_used)]
 
 pub mod cli;

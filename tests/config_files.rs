@@ -1,5 +1,5 @@
-//! The shipped configuration files, `docs/configuration.md` and `docs/metrics.md` say exactly what the
-//! program does.
+//! The shipped configuration files, `docs/reference/configuration.md` and `docs/reference/metrics.md` say
+//! exactly what the program does.
 //!
 //! The two pages are made from the table of keys and the table of metrics: after a change of one,
 //! `ERLMCP_REWRITE=1 cargo test --test config_files` writes them anew.
@@ -45,12 +45,12 @@ fn is_rendered(name: &str, rendered: &str) {
 
 #[test]
 fn the_page_of_the_configuration_is_the_table_of_keys() {
-    is_rendered("docs/configuration.md", &config::document());
+    is_rendered("docs/reference/configuration.md", &config::document());
 }
 
 #[test]
 fn the_page_of_the_metrics_is_the_table_of_metrics() {
-    is_rendered("docs/metrics.md", &erlmcp::telemetry::metrics::Metric::document());
+    is_rendered("docs/reference/metrics.md", &erlmcp::telemetry::metrics::Metric::document());
 }
 
 #[test]

@@ -51,7 +51,7 @@ fn otel_notice(shown: &[Row]) -> String {
     let is_asked = shown.iter().any(|row| row.path == "telemetry.otlp_endpoint");
     match others.is_empty() || !is_asked {
         true => String::new(),
-        false => format!("also set, see docs/telemetry.md: {}\n", others.join(", ")),
+        false => format!("also set, see docs/guides/telemetry.md: {}\n", others.join(", ")),
     }
 }
 

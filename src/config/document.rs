@@ -1,4 +1,4 @@
-//! The table of keys as a page to read: `docs/configuration.md`.
+//! The table of keys as a page to read: `docs/reference/configuration.md`.
 //!
 //! A test compares the page with this output, so it always matches the program.
 
@@ -19,7 +19,7 @@ error.
 The shipped files contain the most common keys; `erlmcp-node config show --defaults` prints a file with all.
 ";
 
-/// The text of `docs/configuration.md`.
+/// The text of `docs/reference/configuration.md`.
 #[must_use]
 pub fn document() -> String {
     let mut out = HEAD.to_string();

@@ -13,7 +13,7 @@ const COLUMNS: usize = 100;
 const HEAD: &str = "Configuration of a node. Every key has its default value here, so you need to keep only \
     the keys that you change. Environment variables (ERLMCP_<SECTION>_<KEY>) override this file, and command \
     line flags override both. `erlmcp-node config show` prints the values in use. The same keys as a table: \
-    docs/configuration.md";
+    docs/reference/configuration.md";
 
 /// A configuration file with every key, its default and its explanation.
 #[must_use]

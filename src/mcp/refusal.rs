@@ -136,10 +136,10 @@ mod tests {
 
     #[test]
     fn the_documents_name_each_with_its_code_and_status() {
-        let documents = include_str!("../../docs/refusals.md");
+        let documents = include_str!("../../docs/reference/refusals.md");
         for &refusal in Refusal::ALL {
             let row = format!("| {} | {} | `{}` |", refusal.code(), refusal.status(), refusal.name());
-            assert!(documents.contains(&row), "docs/refusals.md has no row {row}");
+            assert!(documents.contains(&row), "docs/reference/refusals.md has no row {row}");
         }
     }
 

@@ -91,13 +91,13 @@ mod tests {
             Fatal::SecondGroup { node, cluster_id: any(), elsewhere: any() },
             Fatal::Removed(node),
         ];
-        let table = include_str!("../../docs/operations.md");
+        let table = include_str!("../../docs/guides/operations.md");
         for fatal in causes {
             let line = fatal.to_string().replace(&node.to_string(), ANY);
             let name = name(&fatal);
             let code = CliError::Node(NodeError::Fatal(fatal).to_string()).exit_code();
             let row = format!("| `{name}` | {code} | `` {line} `` |");
-            assert!(table.contains(&row), "docs/operations.md lacks: {row}");
+            assert!(table.contains(&row), "docs/guides/operations.md lacks: {row}");
         }
     }
 }

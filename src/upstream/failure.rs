@@ -113,7 +113,7 @@ pub fn missing_program(upstream: &Upstream) -> Option<String> {
     (!is_executable).then(|| format!("program not executable: {}", found.display()))
 }
 
-/// Conclusions from a failure. `docs/upstreams.md`, "When an upstream fails", has them in words.
+/// Conclusions from a failure. `docs/internals/upstreams.md`, "When an upstream fails", has them in words.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct Meaning {
     /// The upstream cannot have begun with the request, so it may be sent once more.

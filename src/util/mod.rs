@@ -1,4 +1,5 @@
-//! Small parts without knowledge of MCP or the cluster: clocks, timers, a queue, an HTTP client, and limits of the system.
+//! Small parts without knowledge of MCP or the cluster: clocks, timers, a queue, an HTTP client, and limits
+//! of the system.
 
 pub(crate) mod affinity;
 pub mod clock;

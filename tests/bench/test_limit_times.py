@@ -1,4 +1,4 @@
-"""How fast the connection limit is fully used again (docs/quota.md), and how much of a budget the clients get."""
+"""How fast the connection limit is fully used again (docs/internals/quota.md), and how much of a budget the clients get."""
 
 import pytest
 import test_budget

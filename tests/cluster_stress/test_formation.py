@@ -4,7 +4,7 @@ import json
 
 from node import request, wait_for
 
-# The pages for programs, see docs/operations.md.
+# The pages for programs, see docs/guides/operations.md.
 PAGES = ["members", "connections", "throughput", "latency", "quota"]
 
 

@@ -1,6 +1,6 @@
 """The connection limit with real sockets: 2,000 clients compete for 1,000 connections at four nodes.
 
-The limit is never exceeded, and it is fully used again; tests/bench checks the times in docs/quota.md. Nodes keep nothing without contact to the
+The limit is never exceeded, and it is fully used again; tests/bench checks the times in docs/internals/quota.md. Nodes keep nothing without contact to the
 cluster, except where a test says so: then the capacity of lost nodes comes back by itself. `ERLMCP_LIMIT_LEASE_MS=30000` runs it with
 the default lease, `ERLMCP_LIMIT_GUARANTEED=0,100` also cuts off a node that keeps nothing.
 """

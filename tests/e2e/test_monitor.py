@@ -16,7 +16,7 @@ from node import ROOT, TIMEOUT, free_port_base, prometheus, request, tool_reques
 
 # Calls for each of four nodes.
 KNOWN, UNKNOWN = 500, 500
-SHIPPED = ROOT / "docs" / "observability"
+SHIPPED = ROOT / "docs/guides/prometheus"
 KILLS = int(os.environ.get("ERLMCP_KILLS", 1))
 
 
@@ -114,7 +114,7 @@ def test_every_node_and_prometheus_report_the_number_that_the_client_counted(new
 def test_each_alert_fires_when_it_should_and_names_metrics_that_exist():
     done = subprocess.run([prometheus("promtool"), "test", "rules", SHIPPED / "alerts_test.yml"], capture_output=True, text=True)
     assert done.returncode == 0, done
-    known = set(re.findall(r"^\| `(\w+)`", (ROOT / "docs" / "metrics.md").read_text(), re.MULTILINE))
+    known = set(re.findall(r"^\| `(\w+)`", (ROOT / "docs/reference/metrics.md").read_text(), re.MULTILINE))
     for page in ("alerts.yml", "README.md"):
         named = re.findall(r"\b(?:erlmcp|mcp|process)_\w+", (SHIPPED / page).read_text())
         unknown = {name for name in named if re.sub("_(bucket|count|sum)$", "", name) not in known}

@@ -1,4 +1,4 @@
-"""docs/quick-start.md: its commands, as they stand there, print what the page shows."""
+"""docs/guides/quick-start.md: its commands, as they stand there, print what the page shows."""
 
 import re
 import shutil
@@ -10,7 +10,7 @@ import pytest
 
 from node import BINARY, ROOT, TIMEOUT, clean_environment
 
-PAGE = (ROOT / "docs" / "quick-start.md").read_text()
+PAGE = (ROOT / "docs/guides/quick-start.md").read_text()
 # Commands, and the output below them if there is any.
 STEPS = re.findall(r"^```sh\n(.*?)^```\n(?:```\n(.*?)^```$)?", PAGE, re.DOTALL | re.MULTILINE)
 END = "end of the step"

@@ -1,4 +1,4 @@
-"""docs/cluster-setup.md: the commands for three machines, a fourth and a lost one, as they stand there, in network namespaces."""
+"""docs/guides/cluster-setup.md: the commands for three machines, a fourth and a lost one, as they stand there, in network namespaces."""
 
 import json
 import os
@@ -11,7 +11,7 @@ import pytest
 from netns import ip
 from node import BINARY, ROOT, SETTINGS, TIMEOUT, clean_environment, wait_for
 
-PAGE = (ROOT / "docs" / "cluster-setup.md").read_text().split("\n## As a service")[0]
+PAGE = (ROOT / "docs/guides/cluster-setup.md").read_text().split("\n## As a service")[0]
 MACHINES = {1: "10.0.0.1", 2: "10.0.0.2", 3: "10.0.0.3", 4: "10.0.0.4"}
 # Stands in for ssh and scp: the other machine is a directory beside this one.
 REMOTE = """#!/bin/sh

@@ -1,4 +1,4 @@
-"""docs/tools.md: the page shows the example servers, and they respond through a node that has the configuration of the page."""
+"""docs/guides/tools.md: the page shows the example servers, and they respond through a node that has the configuration of the page."""
 
 import os
 import re
@@ -8,7 +8,7 @@ from pathlib import Path
 from node import ROOT, call_tool, program, wait_for
 from test_conformance import tool_names
 
-PAGE = (ROOT / "docs" / "tools.md").read_text()
+PAGE = (ROOT / "docs/guides/tools.md").read_text()
 
 
 def blocks(language):

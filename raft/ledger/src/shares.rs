@@ -3,7 +3,7 @@
 //! Five rules make it safe: a lease is replaced only if its process is known to be gone; a renewal counts
 //! only in its lease and in order; a grant uses only free connections; a share ends only if it was not
 //! renewed since its end was decided; and what a node keeps becomes less only when the node says so. The
-//! policy chooses the size of grants, and no rule of safety depends on it. See docs/quota.md.
+//! policy chooses the size of grants, and no rule of safety depends on it. See docs/internals/quota.md.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;

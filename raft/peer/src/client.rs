@@ -168,8 +168,8 @@ impl PeerClient {
     /// The response within `time`, if there is one.
     ///
     /// A heartbeat has less time than a slow name lookup or handshake may take. If its timeout ended the new
-    /// connection too, every heartbeat would begin another and none would arrive. So one late exchange for each
-    /// address goes on for [`CONNECT_TIME`], and leaves its connection to the next heartbeat.
+    /// connection too, every heartbeat would begin another and none would arrive. So one late exchange for
+    /// each address goes on for [`CONNECT_TIME`], and leaves its connection to the next heartbeat.
     async fn heartbeat(
         &self,
         target: &Target,

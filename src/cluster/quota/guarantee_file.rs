@@ -1,10 +1,10 @@
 //! The file that tells the next process of this node how many connections it may serve at once, also without
 //! contact to the cluster.
 //!
-//! The ledger reserves at least as many for the node, see docs/quota.md. One process at a time locks the
-//! data directory, so the process that wrote the number no longer serves when the next one reads it. The
-//! file is written as a whole (temporary file, fsync, rename, fsync of the directory). A file of an earlier
-//! incarnation, or one that cannot be read, counts as 0.
+//! The ledger reserves at least as many for the node, see docs/internals/quota.md. One process at a time
+//! locks the data directory, so the process that wrote the number no longer serves when the next one reads
+//! it. The file is written as a whole (temporary file, fsync, rename, fsync of the directory). A file of an
+//! earlier incarnation, or one that cannot be read, counts as 0.
 
 use std::fs;
 use std::io;

@@ -1,5 +1,5 @@
 //! The table of all metrics. `/metrics`, the messages between nodes, the responses under `/cluster` and
-//! `docs/metrics.md` are made from it.
+//! `docs/reference/metrics.md` are made from it.
 
 use std::fmt::Write as _;
 
@@ -227,7 +227,7 @@ const ABOUT: &str = "\
 # Metrics
 Every node has these metrics at `/metrics` on its HTTP port, in the format of Prometheus, or in OpenMetrics \
 if the client accepts it. They are those of this node alone; Prometheus adds up the nodes. How to set it up: \
-[observability](observability/README.md).
+[Prometheus](../guides/prometheus/README.md).
 
 Counters begin at 0 when the node starts. Times are in seconds. The names that begin with `mcp_` follow the \
 OpenTelemetry conventions for MCP. A metric with a label has one series for each value of that label. If \
@@ -244,7 +244,7 @@ impl Metric {
         self.name().ends_with("_seconds")
     }
 
-    /// `docs/metrics.md`: a table of all metrics for each group.
+    /// `docs/reference/metrics.md`: a table of all metrics for each group.
     #[must_use]
     pub fn document() -> String {
         let mut page = String::from(ABOUT);

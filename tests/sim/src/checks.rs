@@ -1,8 +1,8 @@
 //! Invariants that hold at every instant, situations that a campaign must have reached, and the use of the
 //! limit.
 //!
-//! The invariants are those of docs/quota.md. What the ledger keeps is asked of every entry; what is true of
-//! the whole cluster at once is asked after every step, by someone who sees all clocks.
+//! The invariants are those of docs/internals/quota.md. What the ledger keeps is asked of every entry; what
+//! is true of the whole cluster at once is asked after every step, by someone who sees all clocks.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;

@@ -27,7 +27,7 @@ groups:
         for: 5m
         annotations:
           summary: "{{ $value | humanize }} connections or messages per second are refused: {{ $labels.reason }}"
-          action: "docs/refusals.md explains each reason."
+          action: "docs/reference/refusals.md explains each reason."
       - alert: ErlmcpUpstreamDown
         expr: min by (job, upstream) (erlmcp_upstream_up) == 0
         for: 2m

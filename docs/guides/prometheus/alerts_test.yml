@@ -1,5 +1,5 @@
 # Each alert fires when it should, and not with the values of a healthy cluster:
-#   promtool test rules docs/observability/alerts_test.yml
+#   promtool test rules docs/guides/prometheus/alerts_test.yml
 rule_files: [alerts.yml]
 evaluation_interval: 30s
 tests:
@@ -87,7 +87,7 @@ tests:
           - exp_labels: {job: erlmcp, reason: limit_reached}
             exp_annotations:
               summary: "2 connections or messages per second are refused: limit_reached"
-              action: docs/refusals.md explains each reason.
+              action: docs/reference/refusals.md explains each reason.
 
   - name: an upstream is down on one of two nodes
     interval: 30s
