@@ -10,7 +10,7 @@ use http::{HeaderMap, HeaderValue, Uri, header};
 use crate::config::ServiceConfig;
 
 /// The longest DNS name (RFC 1035). An error repeats no more of a request.
-const NAME_BYTES_MAX: usize = 253;
+const DNS_NAME_BYTES_MAX: usize = 253;
 
 /// The request is for another host, or from a page of another origin.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
@@ -103,7 +103,7 @@ impl HostCheck {
 
 /// A name from a request, for an error text.
 fn shortened(name: &[u8]) -> String {
-    String::from_utf8_lossy(&name[..name.len().min(NAME_BYTES_MAX)]).into_owned()
+    String::from_utf8_lossy(&name[..name.len().min(DNS_NAME_BYTES_MAX)]).into_owned()
 }
 
 fn is_same_host(one: &str, other: &str) -> bool {

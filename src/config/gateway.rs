@@ -25,8 +25,8 @@ section! {
     /// Percentage of an upstream's requests, sessions and processes that one client address may use. Behind a
     /// load balancer set http.trusted_proxies, otherwise all clients count as one.
     client_percent_max: u32 = 50, 1..=100, "percent";
-    /// Time for a client to respond to an input request of an upstream that waits for it in the middle of a
-    /// call. Then the call is cancelled.
+    /// Time for a modern client to respond to an input request of a legacy upstream. Meanwhile the call is
+    /// suspended; then it is cancelled.
     input_timeout_ms: u64 = 300_000, 100..=86_400_000, "milliseconds";
     /// Longest time after the start of a node for which it is not ready, because upstreams are still
     /// starting.

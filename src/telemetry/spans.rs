@@ -1,6 +1,6 @@
 //! Spans: how long a request of a client took at the node, and at an upstream.
 //!
-//! The caller gives names and attributes after the OpenTelemetry conventions for MCP (`docs/gen-ai/mcp.md` in
+//! The caller gives names and attributes after the OpenTelemetry conventions for MCP (`gen-ai/mcp.md` in
 //! open-telemetry/semantic-conventions-genai). While no collector takes traces, nothing is allocated.
 
 use std::num::NonZeroU32;

@@ -4,7 +4,7 @@ use erlmcp_ledger::Incarnation;
 use erlmcp_peer::LeaderHint;
 use serde::{Deserialize, Serialize};
 
-/// Path of the server request.
+/// Path of the request.
 pub(crate) const HELLO: &str = "/peer/v2/hello";
 
 /// The response to [`HELLO`].
