@@ -399,7 +399,7 @@ start_nodes() {
     done
     "${compose[@]}" up --detach --no-deps haproxy 2>"$data/compose.log" || compose_failed
     for n in $(known); do
-        if ((${n##*-node} > nodes)); then say "  $n is beyond --nodes $nodes and is still running; see docs/guides/docker.md for removing it"; fi
+        if ((${n##*-node} > nodes)); then say "  $n is beyond --nodes $nodes and still exists; see docs/guides/docker.md for removing it"; fi
     done
 }
 

@@ -161,6 +161,24 @@ fn status_wait_fails_with_what_is_missing_and_does_not_wait_for_a_refusal_to_end
     assert_eq!((code, error), (1, format!("erlmcp-node: {url} responded with 403: no\n")));
 }
 
+#[test]
+fn a_wrong_url_is_named_with_the_way_out_and_a_password_is_never_printed() {
+    let dir = tempfile::tempdir().unwrap();
+    for command in ["status", "healthcheck", "upstream list"] {
+        let (code, said, error) = run(dir.path(), &format!("{command} --url https://me:s3cret@localhost:1"));
+        assert!(
+            code == 1 && error.contains("--token-file") && !(said + &error).contains("s3cret"),
+            "{error}"
+        );
+    }
+    let (url, _seen) = node("404 Not Found", "");
+    let (_, _, error) = run(dir.path(), &format!("status --url {url}/mcp"));
+    assert!(error.contains("leave the path out of --url"), "{error}");
+    let (url, _seen) = node("301 Moved\r\nlocation: https://elsewhere", "");
+    let (_, _, error) = run(dir.path(), &format!("status --url {url}"));
+    assert!(error.contains("it redirects to https://elsewhere"), "{error}");
+}
+
 /// As for a node of another machine.
 const TOKEN: &str = "--token-file data/cluster1/admin.token";
 
@@ -257,8 +275,7 @@ fn doctor_reports_in_json() {
     let (_, said, _) = run(dir.path(), "doctor --json --set cluster.port_base=41000");
     let report: serde_json::Value = serde_json::from_str(&said).unwrap();
     let names: Vec<_> = report["findings"].as_array().unwrap().iter().map(|f| f["name"].clone()).collect();
-    for name in ["open files", "durable write", "free space", "memory", "processors", "backlog", "HTTP port"]
-    {
+    for name in ["open files", "durable write", "free space", "memory", "CPUs", "backlog", "HTTP port"] {
         assert!(names.contains(&name.into()), "{name} is missing in {names:?}");
     }
 }

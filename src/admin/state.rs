@@ -29,7 +29,7 @@ pub struct NodeState {
     pub recorder: Arc<Recorder>,
     /// Metrics of the other nodes.
     pub cluster: ClusterMetrics,
-    /// Former metrics of this node, kept by [`NodeState::sample`].
+    /// Past samples of the metrics of this node, kept by [`NodeState::sample`].
     pub history: Mutex<History>,
     /// The first term that this node knew.
     pub first_term: OnceLock<u64>,
@@ -265,7 +265,7 @@ impl NodeState {
         let own = Member {
             id: replica.node,
             role: MemberRole::of(replica.voters.contains(&replica.node)),
-            state: own_state(replica.role, draining),
+            state: own_state(replica, draining),
             draining,
             peer: Some(self.peer_address.clone()),
             http: Some(self.http_address.clone()),
@@ -289,7 +289,9 @@ impl NodeState {
 
 /// A warning if the nodes could hold more of the cluster's limit with more open files.
 fn files_warning(nodes: &Nodes, connections: &Connections) -> Option<String> {
-    let possible = connections.limit?.min(nodes.capacity(|capacity| capacity.configured));
+    // Otherwise the missing nodes are the first cause.
+    let limit = connections.limit.filter(|_| nodes.missing().is_empty())?;
+    let possible = limit.min(nodes.capacity(|capacity| capacity.configured));
     let capacity = connections.capacity.filter(|capacity| *capacity < possible)?;
     Some(format!("open files lower the capacity to {capacity} connections; see: erlmcp-node doctor"))
 }
@@ -299,8 +301,9 @@ fn leader(replica: &ReplicaStatus) -> Option<u64> {
     replica.leader.filter(|_| replica.quorum_ok)
 }
 
-fn own_state(role: Role, draining: bool) -> State {
-    match role {
+fn own_state(replica: &ReplicaStatus, draining: bool) -> State {
+    match replica.role {
+        Role::Leader if leader(replica).is_none() => State::Unknown,
         Role::Leader => State::Leader,
         _ if draining => State::Draining,
         role => role.into(),

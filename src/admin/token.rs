@@ -18,7 +18,7 @@ pub enum TokenError {
     Read {
         /// The file.
         path: PathBuf,
-        /// The file system's response.
+        /// The error of the operating system.
         source: std::io::Error,
     },
     /// Empty files would let anyone in.

@@ -90,9 +90,9 @@ struct Limit {
 }
 
 impl Limit {
-    /// `a_second` on average, and `at_once` after a pause.
-    fn new(key: &'static str, a_second: NonZeroU32, at_once: NonZeroU32) -> Limit {
-        let quota = Quota::per_second(a_second).allow_burst(at_once);
+    /// `per_second` on average, and `at_once` after a pause.
+    fn new(key: &'static str, per_second: NonZeroU32, at_once: NonZeroU32) -> Limit {
+        let quota = Quota::per_second(per_second).allow_burst(at_once);
         Limit { key, buckets: RateLimiter::new(quota, Buckets::default(), DefaultClock::default()) }
     }
 
@@ -126,11 +126,11 @@ pub enum TurnedAway {
 pub struct AcceptRate(RateLimiter<NotKeyed, InMemoryState, DefaultClock>);
 
 impl AcceptRate {
-    /// `a_second` on average, and as many at once after a pause.
+    /// `per_second` on average, and as many at once after a pause.
     #[must_use]
-    pub fn new(a_second: u32) -> AcceptRate {
-        let a_second = NonZeroU32::new(a_second).unwrap_or(NonZeroU32::MIN);
-        AcceptRate(RateLimiter::direct(Quota::per_second(a_second)))
+    pub fn new(per_second: u32) -> AcceptRate {
+        let per_second = NonZeroU32::new(per_second).unwrap_or(NonZeroU32::MIN);
+        AcceptRate(RateLimiter::direct(Quota::per_second(per_second)))
     }
 
     /// Counts a connection. The time to wait before the next is taken; further ones wait in the listen queue.
@@ -299,9 +299,10 @@ mod tests {
         (0..300).filter(|_| rates.check(&user, address, message).is_ok()).count()
     }
 
-    /// Most messages that a rate of `a_second` has earned since `start_ms`. The limiter reads the real clock.
-    fn earned(start_ms: u64, a_second: u64) -> usize {
-        usize::try_from((monotonic_ms() - start_ms + 1) * a_second / 1_000 + 1).unwrap()
+    /// Most messages that a rate of `per_second` has earned since `start_ms`. The limiter reads the real
+    /// clock.
+    fn earned(start_ms: u64, per_second: u64) -> usize {
+        usize::try_from((monotonic_ms() - start_ms + 1) * per_second / 1_000 + 1).unwrap()
     }
 
     #[test]
@@ -330,12 +331,12 @@ mod tests {
     fn tools_have_rates_by_name_or_by_the_start_of_their_names() {
         let rates = rates(|config| config.limits.tools = vec!["search=1".into(), "github__*=2".into()]);
         // A client each, because they share the rate of all tools.
-        for (address, tool, a_second) in
+        for (address, tool, per_second) in
             [("10.0.0.1", "search", 1), ("10.0.0.2", "github__list", 2), ("10.0.0.3", "searches", 50)]
         {
-            let (start_ms, burst) = (monotonic_ms(), usize::try_from(2 * a_second).unwrap());
+            let (start_ms, burst) = (monotonic_ms(), usize::try_from(2 * per_second).unwrap());
             let passed = let_through(&rates, ANONYMOUS, address, &call(tool));
-            assert!((burst..=burst + earned(start_ms, a_second)).contains(&passed), "{tool}: {passed}");
+            assert!((burst..=burst + earned(start_ms, per_second)).contains(&passed), "{tool}: {passed}");
         }
     }
 

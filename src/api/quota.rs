@@ -7,7 +7,6 @@ use serde::{Deserialize, Serialize};
 use super::metrics::Quota;
 use super::since::since;
 use super::states::State;
-use crate::config::{Lease, Never};
 
 /// Response to `GET /cluster/quota`: the limits, and how the connections are shared out, as the responding
 /// node has read it.
@@ -106,6 +105,24 @@ pub struct QuotaChange {
     pub in_use: Option<u64>,
     /// Consequences that are not plain from the numbers, a sentence each.
     pub notices: Vec<String>,
+}
+
+/// Length of the lease of a share.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(untagged, expecting = "lease_ms must be a whole number of milliseconds, or \"never\"")]
+pub enum Lease {
+    /// Milliseconds since it was requested.
+    Ms(u64),
+    /// For ever.
+    Word(Never),
+}
+
+/// The word `never`.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum Never {
+    /// Without end.
+    Never,
 }
 
 impl From<Option<u32>> for Lease {

@@ -67,7 +67,7 @@ pub enum State {
 }
 
 impl MemberRole {
-    /// Standing of a member that votes or does not.
+    /// Role of a member that votes or does not.
     #[must_use]
     pub fn of(votes: bool) -> MemberRole {
         if votes { MemberRole::Voter } else { MemberRole::Learner }

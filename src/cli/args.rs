@@ -34,7 +34,7 @@ pub(super) enum Command {
     /// Run a node in the foreground
     #[command(after_help = "Example: erlmcp-node start --id 1\n\
         In a container: erlmcp-node start --init --id 1 --data-dir /data\n\
-        SIGTERM or Ctrl-C lets running calls finish, then stops. A second signal stops at once.\n\n\
+        SIGTERM or Ctrl-C lets calls in flight finish, then stops. A second signal stops at once.\n\n\
         Exit codes: 0 stopped by a signal; 1 failed; 2 wrong usage; 78 refused to open a client port beyond \
         this machine without --insecure.")]
     Start(StartArgs),

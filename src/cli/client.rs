@@ -42,7 +42,7 @@ pub(super) fn views(
     args: &ConfigArgs,
 ) -> Result<Vec<Candidate>, CliError> {
     if let Some(url) = url {
-        return Ok(vec![Candidate { id, url: url.trim_end_matches('/').to_string(), node_dir: None }]);
+        return Ok(vec![Candidate { id, url: node_url(url)?, node_dir: None }]);
     }
     let mut found = known_nodes(args, id)?;
     found.sort_by_key(|candidate| candidate.node_dir.is_none());
@@ -58,11 +58,20 @@ pub(super) fn for_action(args: &AdminArgs, first: Option<u64>) -> Result<Vec<Can
     let Some(url) = &args.url else {
         return if here.is_empty() { Err(no_node_here(&args.config)?) } else { Ok(here) };
     };
-    let url = url.trim_end_matches('/').to_string();
+    let url = node_url(url)?;
     // The address of a node of this machine stands for its socket.
     let known = here.into_iter().find(|candidate| candidate.url == by_number(&url));
     let Candidate { id, node_dir, .. } = known.unwrap_or_default();
     Ok(vec![Candidate { id, url, node_dir: node_dir.filter(|_| args.token_file.is_none()) }])
+}
+
+/// The value of `--url`, which messages repeat. So it must not hold a password.
+fn node_url(text: &str) -> Result<String, CliError> {
+    if text.contains('@') {
+        let reason = "--url must not have a user name or password; name the admin token with --token-file";
+        return Err(CliError::Found(reason.to_owned()));
+    }
+    Ok(text.trim_end_matches('/').to_string())
 }
 
 /// The error for a machine on which no node was created.
@@ -170,13 +179,20 @@ pub(super) async fn operate(
 }
 
 fn nobody(candidates: &[Candidate], silent: &[(String, String)]) -> CliError {
-    let id = candidates.first().and_then(|candidate| candidate.id).unwrap_or(1);
+    let is_remote = |one: &Candidate| one.id.is_none() && !by_number(&one.url).starts_with("http://127.");
+    let hint = match candidates.first() {
+        Some(first) if is_remote(first) => "Check --url".to_owned(),
+        first => {
+            let id = first.and_then(|first| first.id).unwrap_or(1);
+            format!("To start one: erlmcp-node start --id {id}")
+        }
+    };
     let tried = match silent {
         [] => "any known address".to_string(),
         [(url, reason)] => format!("{url} ({reason})"),
         [(url, reason), rest @ ..] => format!("{url} ({reason}), nor at {} more", rest.len()),
     };
-    CliError::NoNode { tried, id }
+    CliError::NoNode { tried, hint }
 }
 
 /// The response as JSON text if the node accepted; otherwise its reason.
@@ -184,7 +200,14 @@ pub(super) fn accepted(url: &str, response: &HttpResponse) -> Result<Value, CliE
     let refused =
         |message| CliError::Refused { url: url.to_string(), status: response.status.as_u16(), message };
     if !response.status.is_success() {
-        return Err(refused(error_message(&response.body)));
+        let has_path = url.parse::<http::Uri>().is_ok_and(|uri| uri.path() != "/");
+        return Err(refused(match &response.location {
+            Some(to) => format!("it redirects to {}; redirects are not followed", paint::printable(to)),
+            None if has_path && response.status == http::StatusCode::NOT_FOUND => {
+                "no node responds below this path; leave the path out of --url".to_owned()
+            }
+            None => error_message(&response.body),
+        }));
     }
     if response.body.is_empty() {
         return Ok(Value::Null);
@@ -218,7 +241,7 @@ fn read_token(path: &Path) -> Result<String, CliError> {
     }
     if exposure.is_to_everyone() {
         let (path, remedy) = (path.display(), exposure.remedy());
-        paint::complain(&format!("every user of this machine can read {path}: {remedy}"));
+        paint::print_error(&format!("every user of this machine can read {path}: {remedy}"));
     }
     Ok(std::fs::read_to_string(path).map_err(fail)?.trim().to_string())
 }

@@ -23,12 +23,12 @@ pub enum CliError {
     #[error("telemetry.log: {0}")]
     Telemetry(#[from] TelemetryError),
     /// No node responded.
-    #[error("no node responds at {tried}. To start one: erlmcp-node start --id {id}")]
+    #[error("no node responds at {tried}. {hint}")]
     NoNode {
         /// The addresses tried, with the reason.
         tried: String,
-        /// The node to start.
-        id: u64,
+        /// What to do.
+        hint: String,
     },
     /// An action for a node that has no socket here.
     #[error(

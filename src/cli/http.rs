@@ -6,12 +6,13 @@
 
 use std::error::Error;
 use std::io::{self, ErrorKind};
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use bytes::Bytes;
 use http::{Method, StatusCode, header};
 use reqwest::Url;
+use rustls::CertificateError;
 
 use crate::admin::socket_path;
 use crate::upstream::tls;
@@ -50,14 +51,14 @@ pub enum CallError {
         reason: String,
     },
     /// The TLS handshake failed.
-    #[error(
-        "cannot connect to {url} by TLS ({reason}). To trust a private CA, name its file in SSL_CERT_FILE"
-    )]
+    #[error("cannot connect to {url} by TLS ({reason}){hint}")]
     Tls {
         /// URL of the call.
         url: String,
         /// Reason.
         reason: String,
+        /// What to do, as a further sentence; may be empty.
+        hint: String,
     },
     /// The node's socket belongs to another user.
     #[error(
@@ -90,6 +91,8 @@ pub enum CallError {
 pub(super) struct HttpResponse {
     pub(super) status: StatusCode,
     pub(super) body: Bytes,
+    /// Target of a redirect.
+    pub(super) location: Option<String>,
 }
 
 /// Where a node is reached.
@@ -156,8 +159,10 @@ async fn exchange(
         error if error.is_builder() => not_prepared(root_cause(&error)),
         error => broken(&error),
     })?;
+    let location = response.headers().get(header::LOCATION).filter(|_| response.status().is_redirection());
+    let location = location.map(|to| String::from_utf8_lossy(to.as_bytes()).into_owned());
     let response = http_client::read(response, RESPONSE_BYTES_MAX).await.map_err(|error| broken(&*error))?;
-    Ok(HttpResponse { status: response.status(), body: response.into_body() })
+    Ok(HttpResponse { status: response.status(), body: response.into_body(), location })
 }
 
 /// `path` below `base`; `None` unless `base` is an HTTP or HTTPS URL without a query.
@@ -174,12 +179,31 @@ fn not_connected(endpoint: Endpoint<'_>, url: &str, error: &(dyn Error + 'static
     let kind = cause.downcast_ref::<io::Error>().map(io::Error::kind);
     match endpoint {
         Endpoint::Socket(_) if kind == Some(ErrorKind::PermissionDenied) => CallError::NotOwner { dir: url },
-        _ if cause.is::<rustls::Error>() => CallError::Tls { url, reason: cause.to_string() },
+        _ if let Some(tls) = cause.downcast_ref::<rustls::Error>() => {
+            CallError::Tls { url, reason: tls.to_string(), hint: tls_hint(tls) }
+        }
         _ if error.downcast_ref().is_some_and(reqwest::Error::is_timeout) => CallError::Unreachable {
             url,
             reason: format!("no connection in {} s", CONNECT_TIMEOUT.as_secs()),
         },
         _ => CallError::Unreachable { url, reason: root_cause(error) },
+    }
+}
+
+/// The way out of a failed handshake, if there is a usual one.
+fn tls_hint(error: &rustls::Error) -> String {
+    let file = std::env::var_os("SSL_CERT_FILE").map(PathBuf::from);
+    match (error, file) {
+        (rustls::Error::InvalidCertificate(CertificateError::UnknownIssuer), Some(file))
+            if !file.is_file() =>
+        {
+            format!(". SSL_CERT_FILE is {}, which is not a file", file.display())
+        }
+        (rustls::Error::InvalidCertificate(CertificateError::UnknownIssuer), _) => {
+            ". To trust a private CA, name its file in SSL_CERT_FILE".to_owned()
+        }
+        (rustls::Error::InvalidMessage(_), _) => ". The port may not speak TLS: try http://".to_owned(),
+        _ => String::new(),
     }
 }
 

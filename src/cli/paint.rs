@@ -103,7 +103,7 @@ pub(super) fn print(text: &str) -> Result<(), CliError> {
 }
 
 /// Prints an error to standard error, every line with the program's name.
-pub(super) fn complain(text: &str) {
+pub(super) fn print_error(text: &str) {
     let mut out = io::stderr().lock();
     for line in text.lines() {
         // If standard error is closed as well, the error cannot be reported.

@@ -26,7 +26,7 @@ pub fn run<E: Display>(run_node: impl FnOnce(Launch) -> Result<(), E>) -> ExitCo
     match said.and_then(|text| paint::print(&text)) {
         Ok(()) => ExitCode::SUCCESS,
         Err(error) => {
-            paint::complain(&error.to_string());
+            paint::print_error(&error.to_string());
             ExitCode::from(error.exit_code())
         }
     }
@@ -35,7 +35,7 @@ pub fn run<E: Display>(run_node: impl FnOnce(Launch) -> Result<(), E>) -> ExitCo
 /// Reports a failure outside of user commands, and returns its exit code.
 #[must_use]
 pub fn fail(reason: &str) -> ExitCode {
-    paint::complain(reason);
+    paint::print_error(reason);
     ExitCode::FAILURE
 }
 

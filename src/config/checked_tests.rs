@@ -4,7 +4,7 @@ use erlmcp_ledger::{Budget, Limits};
 use toml::Value;
 
 use super::super::key::Kind;
-use super::super::{Lease, keys};
+use super::super::keys;
 use super::*;
 
 fn config(node_id: u64, flags: &[(&str, &str)], text: &str) -> Result<Config, String> {
@@ -190,10 +190,7 @@ fn the_ledger_and_the_table_have_the_same_defaults() {
 /// Numbers that the cluster would be founded with.
 fn founded(config: &Config) -> (Limits, Budget) {
     let (quota, budget) = (&config.sections.quota, &config.sections.budget);
-    let lease_ms = match quota.lease_ms {
-        Lease::Ms(ms) => Some(u32::try_from(ms).unwrap()),
-        Lease::Word(_) => None,
-    };
+    let lease_ms = Some(u32::try_from(quota.lease_ms).unwrap());
     let limits = Limits { connections: config.sections.connections.global, lease_ms, ..Limits::default() };
     (limits, Budget::new(budget.messages_per_second, 1))
 }
@@ -201,10 +198,7 @@ fn founded(config: &Config) -> (Limits, Budget) {
 #[test]
 fn a_lease_that_the_ledger_refuses_does_not_pass_config_check() {
     let error = config(1, &[("quota.lease_ms", "4000000")], "").unwrap_err();
-    assert_eq!(
-        error,
-        "--set: quota.lease_ms is 4000000; it must be a whole number between 3000 and 3600000, or \"never\""
-    );
+    assert_eq!(error, "--set: quota.lease_ms is 4000000; it must be between 3000 and 3600000");
 }
 
 #[test]
@@ -214,7 +208,7 @@ fn initial_cluster_limits_have_the_ranges_of_the_ledger() {
     assert_eq!(founded(&default), (Limits::default(), Budget::default()));
     for path in of_the_ledger {
         let key = keys().find(|key| key.path == path).unwrap();
-        let (Kind::Int { min, max } | Kind::IntOr { min, max, .. }) = key.kind else { panic!("{path}") };
+        let Kind::Int { min, max } = key.kind else { panic!("{path}") };
         for value in [min, max] {
             let (limits, budget) = founded(&config(1, &[(path, &value.to_string())], "").unwrap());
             assert_eq!((limits.problem(), budget.problem()), (None, None), "{path} = {value}");

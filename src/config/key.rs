@@ -19,15 +19,6 @@ pub enum Kind {
         /// The largest allowed.
         max: i64,
     },
-    /// A whole number, or one word.
-    IntOr {
-        /// The smallest allowed.
-        min: i64,
-        /// The largest allowed.
-        max: i64,
-        /// The word that is allowed instead of a number.
-        word: &'static str,
-    },
     /// A number from 0 to 1.
     Ratio,
     /// `true` or `false`.
@@ -173,7 +164,7 @@ impl Key {
     pub fn parse(&self, text: &str) -> Value {
         let as_text = || Value::String(text.to_string());
         match self.kind {
-            Kind::Int { .. } | Kind::IntOr { .. } => text.parse().map_or_else(|_| as_text(), Value::Integer),
+            Kind::Int { .. } => text.parse().map_or_else(|_| as_text(), Value::Integer),
             Kind::Ratio => text.parse().map_or_else(|_| as_text(), Value::Float),
             Kind::Bool => text.parse().map_or_else(|_| as_text(), Value::Boolean),
             Kind::Texts => {
@@ -191,7 +182,7 @@ impl Key {
     /// The values allowed, as the end of the sentence "it must be ...".
     pub fn check(&self, value: &Value) -> Result<(), String> {
         let fits = match (self.kind, value) {
-            (Kind::Int { min, max } | Kind::IntOr { min, max, .. }, Value::Integer(n)) => {
+            (Kind::Int { min, max }, Value::Integer(n)) => {
                 if (min..=max).contains(n) {
                     return Ok(());
                 }
@@ -200,7 +191,6 @@ impl Key {
                     _ => self.kind.to_string(),
                 });
             }
-            (Kind::IntOr { word, .. }, Value::String(text)) => text == word,
             (Kind::Ratio, Value::Float(part)) => (0.0..=1.0).contains(part),
             (Kind::Bool, Value::Boolean(_)) => true,
             (Kind::Text { empty }, Value::String(text)) => is_text(text) && (empty || !text.is_empty()),
@@ -229,9 +219,6 @@ impl fmt::Display for Kind {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Kind::Int { min, max } => write!(f, "a whole number between {min} and {max}"),
-            Kind::IntOr { min, max, word } => {
-                write!(f, "a whole number between {min} and {max}, or \"{word}\"")
-            }
             Kind::Ratio => write!(f, "a number from 0.0 to 1.0"),
             Kind::Bool => write!(f, "true or false"),
             Kind::Text { empty: true } => write!(f, "text of at most {TEXT_BYTES_MAX} bytes"),
@@ -292,15 +279,6 @@ mod tests {
         let key = key("connections.per_node");
         let wanted = key.check(&key.parse("many"));
         assert_eq!(wanted, Err("a whole number between 1 and 1000000".to_string()));
-    }
-
-    #[test]
-    fn a_lease_may_be_a_number_or_never() {
-        let key = key("quota.lease_ms");
-        assert!(key.check(&key.parse("never")).is_ok());
-        assert!(key.check(&key.parse("3000")).is_ok());
-        assert!(key.check(&key.parse("2999")).is_err());
-        assert!(key.check(&key.parse("always")).is_err());
     }
 
     #[test]

@@ -32,6 +32,6 @@ pub use gateway::{Gateway, Instances, Transport, Upstream};
 pub use key::{Fallback, Key, Kind};
 pub use overlay::{Settings, Sources};
 pub use process::{Admin, Format, Monitor, Runtime, Telemetry};
-pub use quota::{Budget, Lease, Never, Quota};
+pub use quota::{Budget, Quota};
 pub use render::{explanation, render};
 pub use sections::{LISTS, Sections, all as keys, is_listed};

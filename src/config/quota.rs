@@ -3,9 +3,8 @@
 //! The ranges are those of the ledger, which would refuse to be founded with anything else.
 
 use erlmcp_ledger::{GUARANTEED_PERCENT_MAX, LEASE_MS_MAX, LEASE_MS_MIN, RATE_MAX};
-use serde::{Deserialize, Serialize};
 
-use super::key::{Kind, section};
+use super::key::section;
 
 section! {
     /// Message rate of the whole cluster.
@@ -23,28 +22,9 @@ section! {
 
     /// Time for which a node without contact to the cluster keeps the connections above its guaranteed share.
     /// Used only when the cluster is formed; later change it with `erlmcp-node quota set`.
-    lease_ms: Lease = 30_000,
-        Kind::IntOr { min: LEASE_MS_MIN as i64, max: LEASE_MS_MAX as i64, word: "never" };
+    lease_ms: u64 = 30_000, LEASE_MS_MIN as i64..=LEASE_MS_MAX as i64, "milliseconds";
     /// Connections that a node keeps serving without contact to the cluster, in percent of its even share
     /// of `connections.global`. They stay reserved for a node that is lost until it is removed. Used only
     /// when the cluster is formed; later change it with `erlmcp-node quota set`.
     guaranteed_percent: u32 = 100, 0..=GUARANTEED_PERCENT_MAX as i64, "percent";
-}
-
-/// Length of the lease of a share.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(untagged, expecting = "lease_ms must be a whole number of milliseconds, or \"never\"")]
-pub enum Lease {
-    /// Milliseconds since it was requested.
-    Ms(u64),
-    /// For ever.
-    Word(Never),
-}
-
-/// The word `never`.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(rename_all = "snake_case")]
-pub enum Never {
-    /// Without end.
-    Never,
 }

@@ -347,7 +347,7 @@ impl Exchange {
     }
 
     /// Whether a running call may wait for this message: the response to a server request, a cancellation, or
-    /// a server request about a task.
+    /// a request about a task.
     #[must_use]
     pub fn is_awaited(message: &Bytes) -> bool {
         match parse(message.clone()) {

@@ -22,7 +22,7 @@ pub struct MessageOrigin {
     pub session_id: Option<String>,
     /// Time at which its connection arrived.
     pub arrival: Arrival,
-    /// Index of its connection, if it has one.
+    /// Slot of its connection, if it has one.
     pub slot: Option<Arc<Slot>>,
     /// Whether other messages may precede the response.
     pub takes_stream: bool,

@@ -118,7 +118,7 @@ impl ClientCapabilities {
 
     /// Those for server requests to the client.
     #[must_use]
-    pub fn for_questions(&self) -> RawObject {
+    pub fn for_input_requests(&self) -> RawObject {
         let mut members = RawObject::new();
         for name in ["elicitation", "sampling", "roots"] {
             if let Some(value) = self.members.present(name) {

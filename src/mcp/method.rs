@@ -92,12 +92,12 @@ impl MethodRow {
         MethodRow { name_header: Some(NameHeader { member, is_required: false }), ..self }
     }
 
-    /// MethodRow of a server request that a server puts to a client.
+    /// Row of a server request, which a server sends to a client.
     const fn client_input(self, client_capability: &'static str) -> MethodRow {
         MethodRow { client_capability: Some(client_capability), ..self }
     }
 
-    /// MethodRow of a name that is not in the table.
+    /// Row of a name that is not in the table.
     fn unknown(name: &str) -> MethodRow {
         if name.starts_with("tasks/") { BOTH.routed(Routing::Task).maybe_named_by("taskId") } else { BOTH }
     }

@@ -67,7 +67,7 @@ pub struct RpcError {
 }
 
 impl RpcError {
-    /// An error that HTTP responses with 200, as JSON-RPC over HTTP does for errors of the method itself.
+    /// An error with the HTTP status 200, as JSON-RPC over HTTP does for errors of the method itself.
     #[must_use]
     pub fn new(code: i64, message: impl Into<String>) -> RpcError {
         RpcError { code, message: message.into(), data: None, status: 200 }

@@ -1,6 +1,6 @@
 //! Accepts connections, as many as the gate admits; a [`Protocol`] serves them.
 //!
-//! If the gate refuses a client, an idle connection may close to make room. Otherwise the client gets an
+//! If the gate refuses a client, an idle connection may be evicted. Otherwise the client gets an
 //! error. Without free file descriptors the loop waits instead of spinning. During the drain no client is
 //! admitted, running requests may finish in time, the rest is closed, and clients are refused until the port
 //! closes.

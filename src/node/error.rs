@@ -19,7 +19,7 @@ pub enum NodeError {
         what: &'static str,
         /// Address of the port.
         address: SocketAddr,
-        /// The system's response.
+        /// The error of the operating system.
         source: std::io::Error,
     },
     /// Threads or signals cannot be had.
@@ -27,7 +27,7 @@ pub enum NodeError {
     System {
         /// Step that failed.
         what: &'static str,
-        /// The system's response.
+        /// The error of the operating system.
         source: std::io::Error,
     },
     /// The identity, the store or consensus.

@@ -3,12 +3,12 @@
 use std::net::{SocketAddr, TcpListener};
 use std::time::Duration;
 
-use erlmcp_ledger::{Budget, GUARANTEED_PERCENT_MAX, Instance, Limits};
+use erlmcp_ledger::{Budget, Instance, Limits};
 use erlmcp_peer::{ClusterSecret, PeerRoutes};
 use erlmcp_raft::{NodeIdentity, ReplicaOptions, Timing};
 
 use super::Launch;
-use crate::config::{Config, FilesPlan, Gateway, Lease, ServiceConfig};
+use crate::config::{Config, FilesPlan, Gateway, ServiceConfig};
 use crate::mcp::{RawJson, raw};
 use crate::monitor::Capacity;
 use crate::util::memory::Memory;
@@ -102,16 +102,7 @@ pub(super) fn lease_holder(launch: &Launch, identity: &NodeIdentity) -> erlmcp_q
 /// Length of a lease in milliseconds, and the guaranteed share in percent.
 fn lease(config: &Config) -> (u64, u32) {
     let quota = &config.sections.quota;
-    match quota.lease_ms {
-        Lease::Ms(ms) => (ms, quota.guaranteed_percent),
-        Lease::Word(_) => {
-            tracing::warn!(
-                "quota.lease_ms = \"never\" will be refused by the next version; set quota.lease_ms = 30000 \
-                 and quota.guaranteed_percent = 6400, which means the same"
-            );
-            (30_000, GUARANTEED_PERCENT_MAX)
-        }
-    }
+    (quota.lease_ms, quota.guaranteed_percent)
 }
 
 /// Length of a lease, in milliseconds.

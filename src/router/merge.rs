@@ -13,7 +13,7 @@ use crate::mcp::{
 };
 use crate::telemetry::metrics::Histogram;
 
-/// Target of a name: the place of its provider, and the provider's own name.
+/// Target of a name: the index of its provider, and the provider's own name.
 #[derive(Clone, Debug)]
 pub(super) struct Route {
     pub(super) provider: usize,
@@ -25,7 +25,7 @@ pub(super) struct Route {
 }
 
 impl Route {
-    /// The way to a name that is not in any list.
+    /// The route to a name that is not in any list.
     pub(super) fn unlisted(provider: usize, upstream_name: &str) -> Route {
         let upstream_name: Arc<str> = upstream_name.into();
         Route { provider, exposed: upstream_name.clone(), upstream_name, durations: OnceLock::new() }

@@ -35,7 +35,10 @@ impl Routes {
         let noun = kind.noun();
         if let Some((_, provider)) = not_listed().next() {
             let upstream = provider.name();
-            let text = format!("upstream {upstream:?} is still starting; try again in a few seconds");
+            let text = format!(
+                "unknown {noun} {name:?}; upstream {upstream:?} may have it, but is still starting or down \
+                 (erlmcp-node upstream list)"
+            );
             let data = serde_json::json!({ "upstream": upstream, "mayHaveRun": false });
             return Err(RpcError::internal(text).with_data(&data));
         }
@@ -130,10 +133,10 @@ impl Routes {
         let Some(route) = route else {
             return Err(RpcError::invalid_params(format!("params.ref names an unknown {member} {name:?}")));
         };
-        let mut upstream_name = reference.clone();
-        upstream_name.set(member, raw(&*route.upstream_name));
+        let mut renamed = reference.clone();
+        renamed.set(member, raw(&*route.upstream_name));
         let mut request = routed.request.clone();
-        request.params.set("ref", upstream_name.to_raw());
+        request.params.set("ref", renamed.to_raw());
         self.call(routed, route.provider, &request).await
     }
 }

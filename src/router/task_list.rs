@@ -14,7 +14,7 @@ use crate::mcp::{CallResult, Era, Method, RawJson, RawObject, RpcError, code, ra
 
 /// Most pages that are read from providers for one client page. If all tasks of an upstream belong to
 /// others, it must neither hold one request for ever nor send the client through hundreds of empty pages.
-const SERVER_REQUESTS_OPEN_MAX: usize = 16;
+const PAGES_MAX: usize = 16;
 
 /// Start of the next page.
 struct At {
@@ -58,7 +58,7 @@ impl Tasks {
             if index != at.index {
                 at = At { index, cursor: None };
             }
-            if calls == SERVER_REQUESTS_OPEN_MAX || page.tasks.len() >= PAGE_ITEMS_MAX {
+            if calls == PAGES_MAX || page.tasks.len() >= PAGE_ITEMS_MAX {
                 return Ok(page.finish(Some(self.cursor(&owner, &at))));
             }
             calls += 1;
@@ -85,16 +85,16 @@ impl Tasks {
         let given = given.map_err(|error| RpcError::invalid_params(format!("cursor: {error}")))?;
         let Some(given) = given else { return Ok(At { index: 0, cursor: None }) };
         let open = self.memory.key.open(Purpose::Cursor, owner, &given);
-        let at = open.and_then(|(name, upstream_id)| {
-            let cursor = upstream_id.strip_prefix('=').map(ToOwned::to_owned);
+        let at = open.and_then(|(name, sealed)| {
+            let cursor = sealed.strip_prefix('=').map(ToOwned::to_owned);
             Some(At { index: self.index(&name)?, cursor })
         });
         at.ok_or_else(|| RpcError::invalid_params(format!("unknown cursor {given:?}")))
     }
 
     fn cursor(&self, owner: &Owner, at: &At) -> String {
-        let upstream_id = at.cursor.as_ref().map(|cursor| format!("={cursor}")).unwrap_or_default();
-        self.memory.key.seal(Purpose::Cursor, owner, self.providers[at.index].name(), &upstream_id)
+        let cursor = at.cursor.as_ref().map(|cursor| format!("={cursor}")).unwrap_or_default();
+        self.memory.key.seal(Purpose::Cursor, owner, self.providers[at.index].name(), &cursor)
     }
 
     async fn call(&self, routed: &RoutedRequest<'_>, at: &At) -> Result<RawObject, RpcError> {

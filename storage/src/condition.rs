@@ -1,7 +1,7 @@
 //! Condition of the store: healthy, out of disk space, or failed for good; and the listeners to notify.
 //!
 //! A failure is final. After a failed fsync the kernel may have dropped the pages that it could not write, so
-//! a second attempt that succeeds proves nothing. The store then responds no more requests, and the node must
+//! a second attempt that succeeds proves nothing. The store then serves no more requests, and the node must
 //! end.
 
 use std::sync::atomic::{AtomicU64, Ordering};

@@ -203,7 +203,7 @@ pub(crate) fn refuse_content(dir: &Path) -> Result<(), StorageError> {
 ///
 /// # Errors
 /// [`StorageError::Missing`] if there is no store, [`StorageError::Locked`] if it is open, or the file
-/// system's response.
+/// system's error.
 pub fn quarantine(dir: &Path, unix_ms: u64) -> Result<PathBuf, StorageError> {
     if !exists(dir) {
         return Err(StorageError::Missing { dir: dir.to_path_buf() });
@@ -253,7 +253,7 @@ pub(crate) fn check_format(dir: &Path, trees: &Trees) -> Result<(), StorageError
     Ok(())
 }
 
-/// Meaning of sled's refusal to read: the system's response, or damage.
+/// Meaning of sled's refusal to read: the system's error, or damage.
 pub(crate) fn open_error(dir: &Path, error: sled::Error) -> StorageError {
     match error {
         sled::Error::Io(e) if e.raw_os_error().is_some() && e.kind() != ErrorKind::NotFound => {

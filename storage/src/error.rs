@@ -18,7 +18,7 @@ pub enum StorageError {
         action: &'static str,
         /// On which file or directory.
         path: PathBuf,
-        /// The system's response.
+        /// The error of the operating system.
         source: Arc<io::Error>,
     },
     /// The data on disk differs from what was written, or part of it is missing.

@@ -46,6 +46,7 @@ def test_status_wait_ends_only_when_every_node_reports_a_healthy_cluster(new_clu
     assert cluster.cli("status", "--wait").returncode == 0, "a drained node is healthy"
     # For three seconds the others still have its last report, which is healthy.
     cluster.kill(4)
+    assert cluster.cli("status", "--wait", "1").returncode == 1
     done = cluster.cli("status", "--wait", "5")
     assert done.returncode == 1 and "not healthy after 5 s" in done.stderr and "node 4 is unreachable" in done.stderr, done
     with ThreadPoolExecutor() as pool:

@@ -48,7 +48,7 @@ def test_the_last_node_keeps_its_clients_and_serves_again_after_a_restart(new_cl
         for node in others:
             cluster.kill(node)
         held = watch.count()[last]
-        alone = "serving at most the connections that this node keeps"
+        alone = "serving at most the guaranteed share"
         time.sleep(2 * LEASE_MS / 1000)
         wait_for("its lease has ended", lambda: alone in cluster.log_text(last)[logged:])
         assert watch.count()[last] >= held, f"{held} clients before, {watch.count()} after two leases"

@@ -51,4 +51,4 @@ def test_status_and_admin_requests_work_over_https_only_with_a_trusted_certifica
     assert json.loads(node.run("status", "--json", "--url", url).stdout)["connections"]["limit"] == 77
 
     done = node.run("status", "--url", f"https://127.0.0.1:{port}")
-    assert done.returncode == 1 and "not valid for name" in done.stderr, done
+    assert done.returncode == 1 and "not valid for name" in done.stderr and "SSL_CERT_FILE" not in done.stderr, done

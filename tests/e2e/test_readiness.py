@@ -33,7 +33,7 @@ def test_without_a_majority_nodes_stay_ready_and_say_what_they_serve(new_cluster
         kept = status["connections"]["guaranteed_here"]
         assert kept == status["connections"]["share_here"] > 0, status["connections"]
         page = cluster.cli("status", "--url", cluster.url(node)).stdout
-        assert "no leader" in page, page
+        assert re.search(r"^leader +none$", page, re.M) and not re.search(r"^\d.* leader ", page, re.M), page
         assert f"too few voting nodes respond; this node goes on serving up to {kept} clients" in re.sub(r"\s+", " ", page), page
     others = {member["state"] for member in cluster.status(learner)["members"] if member["id"] != learner}
     assert others <= {"unknown", "unreachable"}, others

@@ -114,9 +114,9 @@ def test_a_drained_node_refuses_new_clients_until_it_is_undrained(new_node):
     assert json.loads(refused[2])["error"]["code"] == 50305 and refused[1]["Retry-After"], refused
     headers = {"Content-Type": "application/json", "Accept": "application/json, text/event-stream", "Mcp-Session-Id": session}
     assert request(f"{node.url}/mcp", {"jsonrpc": "2.0", "id": 2, "method": "tools/list"}, headers)[0] == 200
-    assert "1 session, 0 running calls on this node" in node.run("status", "--id", "1").stdout
+    assert "1 session, 0 calls in flight" in node.run("status", "--id", "1").stdout
     assert request(f"{node.url}/mcp", None, headers, method="DELETE")[0] == 204
-    assert "0 sessions, 0 running calls on this node" in node.run("status", "--id", "1").stdout
+    assert "0 sessions, 0 calls in flight" in node.run("status", "--id", "1").stdout
     # It stays drained when it comes back.
     node.stop()
     node.start()

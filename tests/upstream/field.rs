@@ -326,7 +326,7 @@ async fn a_call_for_an_upstream_that_is_not_available_gets_that_error() {
     let (upstreams, router, _stop) = routed(vec![gone, fake("up", &[])], SOON);
     for (name, says) in [
         ("gone__search", "program not found: /nonexistent/server"),
-        ("search", "upstream \"gone\" is still starting"),
+        ("search", "unknown tool \"search\"; upstream \"gone\" may have it, but is still starting or down"),
     ] {
         let error = call(&router, name).await.unwrap_err();
         assert!(error.message.contains(says), "{error:?}");

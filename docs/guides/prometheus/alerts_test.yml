@@ -57,7 +57,7 @@ tests:
         exp_alerts:
           - exp_labels: {job: erlmcp}
             exp_annotations:
-              summary: The cluster has no leader, because too few voting nodes answer
+              summary: The cluster has no leader, because too few voting nodes respond
               action: Start the nodes that do not respond. Clients are served meanwhile, but limits and members cannot change.
 
   - name: the connections of all nodes together are nearly used up

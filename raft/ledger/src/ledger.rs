@@ -354,7 +354,7 @@ fn set_named<T: Clone + PartialEq + Serialize>(
         return Ok(Vec::new());
     }
     if value.is_some() && !list.contains_key(budget_name) && list.len() >= BUDGET_NAMES_MAX {
-        return Err(Reason::Full { what: "tenants".to_owned(), max: BUDGET_NAMES_MAX as u64 });
+        return Err(Reason::Full { what: "budgets".to_owned(), max: BUDGET_NAMES_MAX as u64 });
     }
     let change = Change { key: format!("{prefix}{budget_name}"), value: value.as_ref().map(value_to_json) };
     let list = Arc::make_mut(list);

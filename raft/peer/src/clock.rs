@@ -1,7 +1,8 @@
 //! The clock of this crate: the only file that reads one.
 //!
 //! Wall time is read once and then follows the monotonic clock, so changing the machine's clock has no effect
-//! here. Callers must not compare it with another node's clock more precisely than `peer_auth` does.
+//! here. Callers must not compare it with another node's clock more precisely than the check of signatures
+//! does.
 
 use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 

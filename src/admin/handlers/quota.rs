@@ -42,7 +42,7 @@ pub(crate) async fn set(
     let before = replica.view().ledger.limits().clone();
     let wanted = wanted(&before, &request).map_err(|reason| AdminRefusal(StatusCode::BAD_REQUEST, reason))?;
     let done = carry_out(&admin.source, &request, &wanted).await;
-    let action = format!("set the quota to {}", serde_json::json!(request));
+    let action = format!("set the connection limit to {}", serde_json::json!(request));
     from.log(&action, done).map(|ledger| Json(change(&before, &ledger)))
 }
 

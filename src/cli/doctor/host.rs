@@ -98,7 +98,7 @@ fn processors(cores: usize, quota: Option<f64>, workers: usize) -> Finding {
         None => format!("{cores} cores"),
     };
     let threads = if workers == 0 { cores } else { workers };
-    let finding = Finding::ok("processors", value, format!("{threads} worker threads, and two for Raft"));
+    let finding = Finding::ok("CPUs", value, format!("{threads} worker threads, and two for Raft"));
     if cores == 1 {
         return finding.warn(
             "clients and Raft share one core; elections may happen under load",

@@ -22,7 +22,7 @@ pub(super) fn findings(config: &Config) -> Vec<Finding> {
         ("HTTP port", Some(config.http_listen)),
         ("TCP port", config.tcp_listen),
         ("peer port", Some(config.peer_listen)),
-        ("operators' port", config.admin_listen),
+        ("operator port", config.admin_listen),
     ];
     for (name, address) in ports.into_iter().filter_map(|(name, address)| Some((name, address?))) {
         all.push(port(name, address, TcpListener::bind(address).map(|_| ()), range));

@@ -12,7 +12,7 @@ use crate::api::{Health, Member, State, Status};
 use crate::cli::client;
 use crate::cli::error::CliError;
 use crate::cli::http::{CallError, HttpResponse};
-use crate::cli::paint::{complain, printable};
+use crate::cli::paint::{print_error, printable};
 use crate::util::clock;
 
 /// Time between two requests.
@@ -34,8 +34,8 @@ pub(super) async fn until_healthy<F: Future<Output = Result<(String, HttpRespons
     loop {
         let waited_ms = clock::monotonic_ms() - began_ms;
         let is_last = waited_ms >= u64::from(seconds) * 1000;
-        // The wait may be shorter than the interval of the reports.
-        let age_ms_max = if is_last { u64::MAX } else { waited_ms };
+        // Without a wait no new report can arrive.
+        let age_ms_max = if seconds == 0 { u64::MAX } else { waited_ms };
         let read = |(url, response): (String, HttpResponse)| {
             let status = Status::deserialize(client::accepted(&url, &response)?);
             Ok((status.map_err(|error| not_a_node(&url, &error))?, (url, response)))
@@ -57,7 +57,7 @@ pub(super) async fn until_healthy<F: Future<Output = Result<(String, HttpRespons
             return Err(CliError::Found(format!("the cluster is not healthy after {seconds} s: {missing}")));
         }
         if waited_ms >= progress_ms {
-            complain(&format!("waiting: {missing}"));
+            print_error(&format!("waiting: {missing}"));
             progress_ms = waited_ms + PROGRESS_INTERVAL_MS;
         }
         tokio::time::sleep(POLL_INTERVAL).await;
@@ -81,7 +81,10 @@ fn obstacles(status: &Status, age_ms_max: u64) -> Vec<String> {
         let view = |member: &Member| {
             let health =
                 member.report.as_ref().map(|report| &report.health).filter(|it| **it != Health::Ok)?;
-            Some(about(member, format!("reports the health \"{health}\"")))
+            Some(match health.to_string().as_str() {
+                "" => about(member, "reports no health; it may run another version".to_owned()),
+                health => about(member, format!("reports the health \"{health}\"")),
+            })
         };
         all.extend(status.members.iter().filter_map(view));
     }

@@ -80,7 +80,7 @@ impl SuspendedCalls {
         responder: &Responder,
         work: impl FnOnce(Responder) -> F,
     ) -> Outcome {
-        if caller.capabilities.for_questions().is_empty() {
+        if caller.capabilities.for_input_requests().is_empty() {
             return outcome(request, caller, work(responder.clone()).await);
         }
         let (server_requests, cancelled) = (Arc::new(ServerRequests::new("q")), CancellationToken::new());

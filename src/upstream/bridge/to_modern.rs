@@ -29,7 +29,7 @@ pub(super) fn request(request: &Request, caller: &Caller) -> Request {
     params.remove("task");
     let held = raw(&ClientMeta {
         version: MODERN_LATEST.as_str(),
-        capabilities: caller.capabilities.for_questions(),
+        capabilities: caller.capabilities.for_input_requests(),
         log_level: Some(log_level(caller)),
         info: caller.client_info.as_ref(),
     });

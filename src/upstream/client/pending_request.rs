@@ -145,7 +145,8 @@ impl PendingRequest {
 
     /// Updates the progress from an item of the request's own stream.
     pub(super) fn take(&mut self, reply: Option<Result<Incoming, Failure>>) -> Result<Incoming, Failure> {
-        let other = || Failure::invalid("the upstream's response has no response to this request");
+        let other =
+            || Failure::invalid("the upstream's HTTP response has no result or error for this request");
         match reply.unwrap_or_else(|| Err(other())) {
             Ok(incoming) => {
                 match &incoming {

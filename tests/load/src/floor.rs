@@ -39,7 +39,7 @@ pub(crate) async fn serve(args: &FloorArgs) -> Result<()> {
     }
     let listener = TcpListener::bind(args.listen).await;
     let listener = listener.with_context(|| format!("cannot listen on {}", args.listen))?;
-    report::complain(&format!("serving on {}; Ctrl-C ends it\n", listener.local_addr()?))?;
+    report::print_error(&format!("serving on {}; Ctrl-C ends it\n", listener.local_addr()?))?;
     loop {
         let (stream, _) = listener.accept().await?;
         stream.set_nodelay(true)?;

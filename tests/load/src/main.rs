@@ -39,7 +39,7 @@ async fn main() -> ExitCode {
         Task::Floor(args) => floor::serve(&args).await.map(|()| ExitCode::SUCCESS),
     };
     done.unwrap_or_else(|error| {
-        let _ = report::complain(&format!("erlmcp-load: {error:#}\n"));
+        let _ = report::print_error(&format!("erlmcp-load: {error:#}\n"));
         ExitCode::from(run::FAILED)
     })
 }

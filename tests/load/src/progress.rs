@@ -9,7 +9,7 @@ use serde::Serialize;
 use tokio::time::Instant;
 
 use crate::plan::{Counts, Phase, Tick, histogram};
-use crate::report::{complain, ms};
+use crate::report::{ms, print_error};
 
 /// Events of all processes.
 pub(crate) struct Progress {
@@ -120,15 +120,15 @@ impl Progress {
     /// Shows a line; on a terminal the next one replaces it unless it `stays`.
     fn say(&self, line: &str, stays: bool) -> Result<()> {
         match (self.is_terminal, stays) {
-            (true, false) => complain(&format!("\r\x1b[K{line}")),
-            (true, true) => complain(&format!("\r\x1b[K{line}\n")),
-            (false, _) => complain(&format!("{line}\n")),
+            (true, false) => print_error(&format!("\r\x1b[K{line}")),
+            (true, true) => print_error(&format!("\r\x1b[K{line}\n")),
+            (false, _) => print_error(&format!("{line}\n")),
         }
     }
 
     /// Removes the line that would be replaced.
     pub(crate) fn clear(&self) -> Result<()> {
-        if self.is_terminal { complain("\r\x1b[K") } else { Ok(()) }
+        if self.is_terminal { print_error("\r\x1b[K") } else { Ok(()) }
     }
 }
 

@@ -20,7 +20,7 @@ pub(crate) fn print(text: &str) -> Result<()> {
 }
 
 /// Prints to standard error.
-pub(crate) fn complain(text: &str) -> Result<()> {
+pub(crate) fn print_error(text: &str) -> Result<()> {
     Ok(io::stderr().write_all(text.as_bytes())?)
 }
 

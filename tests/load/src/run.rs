@@ -152,7 +152,7 @@ async fn produce(args: &LoadArgs, plan: Plan, refusals: Refusals) -> Result<Exit
     })?;
     let failed = report.failed(&args.expect);
     for expectation in &failed {
-        report::complain(&format!("not met: {expectation}\n"))?;
+        report::print_error(&format!("not met: {expectation}\n"))?;
     }
     Ok(if failed.is_empty() { ExitCode::SUCCESS } else { ExitCode::from(1) })
 }
