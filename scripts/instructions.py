@@ -146,7 +146,7 @@ def profiles(program, all_cases):
                             call()
                         subprocess.run(["callgrind_control", order, str(server.pid)], check=True, capture_output=True)
                     threads = (file.read_text(errors="replace") for file in pathlib.Path(folder).glob(f"out.{dump}-*"))
-                    yield case, [text for text in threads if re.search(r"fn=.*(erlmcp::exchange|opentelemetry_sdk)", text)]
+                    yield case, [text for text in threads if re.search(r"fn=.*(erlmcp::pipeline|opentelemetry_sdk)", text)]
 
 
 def print_files(program):

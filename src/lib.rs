@@ -13,7 +13,7 @@ pub mod cluster;
 pub mod admin;
 pub mod transport;
 
-pub mod exchange;
+pub mod pipeline;
 
 pub mod relay;
 

@@ -9,8 +9,8 @@ use tokio::runtime::Handle;
 use tokio_util::task::AbortOnDropHandle;
 
 use crate::config::Http;
-use crate::exchange::Exchange;
 use crate::mcp::RequestStates;
+use crate::pipeline::Pipeline;
 use crate::relay::{self, Relay, RelayedResponse};
 
 /// Bytes of a request beside those that the client has sent.
@@ -21,14 +21,14 @@ const REST_BYTES: usize = 4096;
 pub(crate) struct WaitingCalls {
     /// Names them.
     pub(crate) states: RequestStates,
-    exchange: Arc<OnceLock<Arc<Exchange>>>,
+    pipeline: Arc<OnceLock<Arc<Pipeline>>>,
 }
 
 impl WaitingCalls {
     /// None yet, on the node with this id.
     pub(crate) fn new(secret: &ClusterSecret, node_id: u64) -> WaitingCalls {
         let states = RequestStates::new(&secret.derive("waiting calls"), node_id);
-        WaitingCalls { states, exchange: Arc::default() }
+        WaitingCalls { states, pipeline: Arc::default() }
     }
 
     /// The route to those on other nodes.
@@ -41,18 +41,18 @@ impl WaitingCalls {
     /// away from the threads of Raft.
     pub(crate) fn routes(&self, routes: PeerRoutes, http: &Http) -> PeerRoutes {
         let (state, bytes_max) =
-            ((self.exchange.clone(), Handle::current()), http.body_bytes_max + REST_BYTES);
-        routes.post(relay::PATH, bytes_max, &state, |(exchange, data), request| async move {
+            ((self.pipeline.clone(), Handle::current()), http.body_bytes_max + REST_BYTES);
+        routes.post(relay::PATH, bytes_max, &state, |(pipeline, data), request| async move {
             let lost = || RelayedResponse { messages: Vec::new(), outcome: Err(RequestStates::refusal()) };
-            let Some(exchange) = exchange.get().cloned() else { return Ok(to_body(&lost())) };
+            let Some(pipeline) = pipeline.get().cloned() else { return Ok(to_body(&lost())) };
             // Given up if the other node gives up.
-            let serving = AbortOnDropHandle::new(data.spawn(exchange.respond_to_relayed(request.read()?)));
+            let serving = AbortOnDropHandle::new(data.spawn(pipeline.respond_to_relayed(request.read()?)));
             Ok(to_body(&serving.await.unwrap_or_else(|_| lost())))
         })
     }
 
-    /// Lets `exchange` serve them.
-    pub(crate) fn serve(&self, exchange: Arc<Exchange>) {
-        let _ = self.exchange.set(exchange);
+    /// Lets `pipeline` serve them.
+    pub(crate) fn serve(&self, pipeline: Arc<Pipeline>) {
+        let _ = self.pipeline.set(pipeline);
     }
 }

@@ -165,7 +165,7 @@ const WRITE_STALL_MS: u64 = 10_000;
 /// Bytes of events that a session keeps for streams that broke.
 const REPLAY_BYTES_MAX: usize = 262_144;
 
-/// Sections that transport, exchange and sessions read, shared by all of them.
+/// Sections that transport, pipeline and sessions read, shared by all of them.
 ///
 /// Code that needs a key reads it here; there are no copies with other names. Values that this node cannot
 /// provide are lowered before it starts, see `node`.

@@ -26,9 +26,9 @@ use crate::cluster::quota::{GuaranteeFile, ShareKeeper, ShareOptions};
 use crate::cluster::relay_routes::WaitingCalls;
 use crate::cluster::{drain, leader_log, metrics_sync};
 use crate::config::{Config, FilesPlan, ServiceConfig};
-use crate::exchange::{Exchange, ExchangeOptions, LISTENERS_MAX};
 use crate::monitor::{ClusterMetrics, Recorder};
 use crate::net::{Clients, Ending, Listener, ListenerOptions};
+use crate::pipeline::{LISTENERS_MAX, Pipeline, PipelineOptions};
 use crate::router::{Router, TaskKey};
 use crate::telemetry::Traces;
 use crate::telemetry::metrics::History;
@@ -189,7 +189,7 @@ fn serve(
         router: router.clone(),
     });
     let reloading = reloader.clone();
-    let exchange = Exchange::start(ExchangeOptions {
+    let pipeline = Pipeline::start(PipelineOptions {
         router,
         recorder: recorder.clone(),
         server_info: options::server_info(),
@@ -202,9 +202,9 @@ fn serve(
         traces: components.traces,
         relay: Some(components.waiting.relay(components.source.replica.clone(), &config.sections.http)),
     });
-    components.waiting.serve(exchange.clone());
-    let rates = exchange.rates();
-    let edge = HttpService::new(exchange, components.service.clone(), config.http_listen);
+    components.waiting.serve(pipeline.clone());
+    let rates = pipeline.rates();
+    let edge = HttpService::new(pipeline, components.service.clone(), config.http_listen);
     let admin = Admin::routes(Admin {
         source: components.source,
         token: components.token,

@@ -17,18 +17,18 @@ use futures_util::stream::{self, AbortHandle, SelectAll, Stream, StreamExt as _}
 use super::body_budget::{BodyBudget, ChargedBody};
 use super::response_body::{self, HeldResponse};
 use super::{HttpService, response};
-use crate::exchange::{Events, Exchange, MessageOrigin, Reply, StreamEvent};
 use crate::mcp::Id;
 use crate::net::{self, Admitted, Serving, Socket};
+use crate::pipeline::{Events, Pipeline, Reply, RequestContext, StreamEvent};
 
 /// Messages above this size are served one in each turn of a connection.
 const LARGE_BYTES: usize = 4096;
 
 /// One client's messages and their responses.
 pub(super) struct Conversation {
-    exchange: Arc<Exchange>,
+    pipeline: Arc<Pipeline>,
     connection: Admitted,
-    origin: MessageOrigin,
+    origin: RequestContext,
     /// Messages of the session itself. While it lasts the connection is in use.
     own: Option<(Running<Bytes>, Serving)>,
     /// Calls, and streams without an end; `None` before the first.
@@ -60,7 +60,7 @@ pub(super) struct Served {
 impl Conversation {
     /// With the client at `address`.
     pub(super) fn new(service: &HttpService, address: IpAddr, connection: Admitted) -> Conversation {
-        let origin = MessageOrigin {
+        let origin = RequestContext {
             address,
             principal: service.anonymous.clone(),
             session_id: None,
@@ -70,7 +70,7 @@ impl Conversation {
             headers: None,
         };
         Conversation {
-            exchange: service.exchange.clone(),
+            pipeline: service.pipeline.clone(),
             connection,
             origin,
             own: None,
@@ -88,12 +88,12 @@ impl Conversation {
             // Otherwise a client with many of them keeps the others waiting.
             tokio::task::yield_now().await;
         }
-        let outcome = match self.exchange.receive(frame, &self.origin).await {
+        let outcome = match self.pipeline.receive(frame, &self.origin).await {
             Reply::Nothing => return None,
             Reply::Response(outcome) => outcome,
             Reply::Opened(outcome, session) => {
                 self.origin.session_id = Some(session.id().to_string());
-                if let Ok(own) = self.exchange.own_messages(&self.origin) {
+                if let Ok(own) = self.pipeline.own_messages(&self.origin) {
                     self.own = Some((Box::pin(own), serving));
                 }
                 outcome
@@ -229,7 +229,7 @@ impl Drop for Conversation {
     fn drop(&mut self) {
         if self.origin.session_id.is_some() {
             // It may have ended before.
-            let _ = self.exchange.end_session(&self.origin);
+            let _ = self.pipeline.end_session(&self.origin);
         }
     }
 }

@@ -1,4 +1,4 @@
-//! Transports: framing of messages from and to clients. Their meaning is in `exchange`.
+//! Transports: framing of messages from and to clients. Their meaning is in `pipeline`.
 
 mod body;
 mod body_budget;

@@ -8,9 +8,9 @@ use bytes::Bytes;
 use futures_util::stream;
 use http::{HeaderMap, HeaderName, HeaderValue, StatusCode, header};
 
-use crate::exchange::{EncodedResponse, Rejected};
 use crate::mcp::RpcError;
 use crate::mcp::refusal::Refusal;
+use crate::pipeline::{EncodedResponse, Rejected};
 
 /// The header that names a legacy session.
 pub(super) const SESSION_ID: HeaderName = HeaderName::from_static("mcp-session-id");

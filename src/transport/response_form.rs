@@ -7,7 +7,7 @@ use axum::response::Response;
 use http::{HeaderMap, header};
 
 use super::{HttpService, response, sse};
-use crate::exchange::EncodedResponse;
+use crate::pipeline::EncodedResponse;
 
 /// Forms that a client takes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

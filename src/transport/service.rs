@@ -1,4 +1,4 @@
-//! The service: the routes that clients reach, over one exchange.
+//! The service: the routes that clients reach, over one pipeline.
 
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -16,12 +16,12 @@ use super::streamable::{self, guard};
 use super::websocket;
 use crate::auth::host_check::HostCheck;
 use crate::config::ServiceConfig;
-use crate::exchange::Exchange;
 use crate::mcp::ANONYMOUS;
+use crate::pipeline::Pipeline;
 
 /// The HTTP service.
 pub struct HttpService {
-    pub(super) exchange: Arc<Exchange>,
+    pub(super) pipeline: Arc<Pipeline>,
     pub(super) host_check: HostCheck,
     pub(super) config: Arc<ServiceConfig>,
     pub(super) bodies: BodyBudget,
@@ -30,12 +30,12 @@ pub struct HttpService {
 }
 
 impl HttpService {
-    /// Serves the messages of `exchange`. `config` has the limits and the allowed callers; the host of
+    /// Serves the messages of `pipeline`. `config` has the limits and the allowed callers; the host of
     /// `address`, on which the listener is, is allowed in `Host`.
     #[must_use]
-    pub fn new(exchange: Arc<Exchange>, config: Arc<ServiceConfig>, address: SocketAddr) -> Arc<HttpService> {
+    pub fn new(pipeline: Arc<Pipeline>, config: Arc<ServiceConfig>, address: SocketAddr) -> Arc<HttpService> {
         Arc::new(HttpService {
-            exchange,
+            pipeline,
             bodies: BodyBudget::new(config.http.bodies_bytes_max),
             host_check: HostCheck::new(&config, address),
             config,
@@ -57,10 +57,10 @@ impl HttpService {
             .with_state(self.clone())
     }
 
-    /// Exchange that the messages are handed to.
+    /// Pipeline that the messages are handed to.
     #[must_use]
-    pub fn exchange(&self) -> &Arc<Exchange> {
-        &self.exchange
+    pub fn pipeline(&self) -> &Arc<Pipeline> {
+        &self.pipeline
     }
 
     /// Check of Host and Origin, also for other routes.

@@ -13,8 +13,8 @@ use bytes::Bytes;
 use futures_util::stream;
 use http::{HeaderMap, HeaderName, HeaderValue, header};
 
-use crate::exchange::{Events, StreamEvent};
 use crate::mcp::one_line;
+use crate::pipeline::{Events, StreamEvent};
 use crate::util::timer::Deadline;
 
 /// A comment without the end of an event: after an id, some clients take a comment with an end for an event

@@ -20,10 +20,10 @@ use super::connection_info::ConnectionInfo;
 use super::conversation::Conversation;
 use super::streamable::{check_content, stopping};
 use super::{HttpService, response, sse};
-use crate::exchange::{Rejected, StreamEvent};
 use crate::mcp::{RpcError, code};
 use crate::monitor::NewTransport;
 use crate::net::Admitted;
+use crate::pipeline::{Rejected, StreamEvent};
 use crate::util::queue;
 use crate::util::queue::{QueueReceiver, QueueSender};
 use crate::util::timer::Deadline;
@@ -59,7 +59,7 @@ impl Drop for SseStream {
 /// Opens a stream.
 pub(super) fn open(service: &Arc<HttpService>, info: &ConnectionInfo) -> Response {
     let Some(connection) = &info.connection else { return stopping(service) };
-    let id = service.exchange.mint_id();
+    let id = service.pipeline.mint_id();
     let (sender, posted) = queue::bounded(WAITING_MAX);
     service.sse_streams.0.lock().insert(id.clone(), sender);
     let open = SseStream {
@@ -69,7 +69,7 @@ pub(super) fn open(service: &Arc<HttpService>, info: &ConnectionInfo) -> Respons
         connection: connection.clone(),
         posted,
         is_new: true,
-        _counted: service.exchange.recorder().turned_to("sse"),
+        _counted: service.pipeline.recorder().turned_to("sse"),
     };
     let chunks =
         stream::unfold(open, |mut open| async move { Some((Ok::<_, Infallible>(open.next().await?), open)) });
@@ -103,7 +103,7 @@ impl SseStream {
             return Some(format!("event: endpoint\ndata: {MESSAGES}?sessionId={}\n\n", self.id).into());
         }
         let keepalive = Duration::from_millis(self.service.config.http.sse_keepalive_ms);
-        let stop = self.service.exchange.stop().clone();
+        let stop = self.service.pipeline.stop().clone();
         loop {
             let is_over = stop.is_cancelled() && !self.conversation.is_serving();
             let (message, charged) = tokio::select! {

@@ -17,9 +17,9 @@ use super::response::{self, SESSION_ID};
 use super::response_form::{self, ResponseForm};
 use super::{HttpService, sse};
 use crate::auth::host_check::OriginError;
-use crate::exchange::{EncodedResponse, Exchange, MessageOrigin, Rejected, Reply};
 use crate::mcp::refusal::Refusal;
 use crate::mcp::{Era, RpcError};
+use crate::pipeline::{EncodedResponse, Pipeline, Rejected, Reply, RequestContext};
 use crate::util::clock;
 
 const METHODS: &str = "GET, POST, DELETE, OPTIONS";
@@ -64,7 +64,7 @@ pub(super) async fn guard<F: Future<Output = Result<Response, Rejected>>>(
     let mut response = match responded {
         Ok(response) => response,
         Err(refused) => {
-            let outcome = service.exchange.refuse(&refused).await;
+            let outcome = service.pipeline.refuse(&refused).await;
             response::json(outcome, service.jitter())
         }
     };
@@ -81,7 +81,7 @@ pub(super) async fn guard<F: Future<Output = Result<Response, Rejected>>>(
 /// the other. Until then it is served.
 fn is_leaving(service: &HttpService, sender: &ConnectionInfo) -> bool {
     let is_told = sender.connection.as_ref().is_none_or(|connection| connection.activity.is_told());
-    is_told && service.exchange.stop().is_cancelled()
+    is_told && service.pipeline.stop().is_cancelled()
 }
 
 /// Whether a request may belong to a call that runs: a message in a session, or the rest of a stream.
@@ -100,7 +100,7 @@ async fn post(
     let form = ResponseForm::of(&parts.headers)
         .ok_or_else(|| not_acceptable("Accept must list application/json and text/event-stream"))?;
     let (body, charged) = body::message(service, sender, &parts.headers, body).await?;
-    if is_leaving(service, sender) && !Exchange::is_awaited(&body) {
+    if is_leaving(service, sender) && !Pipeline::is_awaited(&body) {
         return Ok(stopping(service));
     }
     let origin = origin(service, sender, &parts.headers, form != ResponseForm::JsonOnly);
@@ -111,7 +111,7 @@ async fn post(
         }
         form => form,
     };
-    Ok(match service.exchange.receive(body, &origin).await {
+    Ok(match service.pipeline.receive(body, &origin).await {
         Reply::Nothing | Reply::Cancelled(_) => response::empty(StatusCode::ACCEPTED),
         Reply::Response(outcome) => response_form::complete(service, outcome, form),
         Reply::Opened(outcome, session) => {
@@ -153,7 +153,7 @@ fn get(service: &Arc<HttpService>, sender: &ConnectionInfo, parts: &Parts) -> Re
         return Err(not_acceptable("Accept must list text/event-stream").into());
     }
     let last_event_id = parts.headers.get("last-event-id").map(|id| id.to_str().unwrap_or("?"));
-    let events = service.exchange.open_stream(&origin, last_event_id)?;
+    let events = service.pipeline.open_stream(&origin, last_event_id)?;
     Ok(sse::response(events, service.config.http.sse_keepalive_ms))
 }
 
@@ -162,7 +162,7 @@ fn delete(service: &Arc<HttpService>, sender: &ConnectionInfo, parts: &Parts) ->
     if origin.era()? == Era::Modern {
         return Ok(not_allowed("POST, OPTIONS"));
     }
-    service.exchange.end_session(&origin)?;
+    service.pipeline.end_session(&origin)?;
     Ok(response::empty(StatusCode::NO_CONTENT))
 }
 
@@ -171,8 +171,8 @@ fn origin(
     sender: &ConnectionInfo,
     headers: &HeaderMap,
     takes_stream: bool,
-) -> MessageOrigin {
-    let (connection, is_tracing) = (sender.connection.as_ref(), service.exchange.is_tracing());
+) -> RequestContext {
+    let (connection, is_tracing) = (sender.connection.as_ref(), service.pipeline.is_tracing());
     let (mut session_id, mut ours) = (None, Vec::new());
     for (name, value) in headers {
         let name = name.as_str();
@@ -182,7 +182,7 @@ fn origin(
             ours.push((SmolStr::new(name), SmolStr::new(String::from_utf8_lossy(value.as_bytes()))));
         }
     }
-    MessageOrigin {
+    RequestContext {
         address: sender.client,
         principal: service.anonymous.clone(),
         session_id: session_id.and_then(|id| id.to_str().ok()).map(ToOwned::to_owned),
@@ -233,14 +233,14 @@ fn not_allowed(methods: &'static str) -> Response {
 
 /// A client that is still connected to a node that drains.
 pub(super) fn stopping(service: &HttpService) -> Response {
-    service.exchange.recorder().refused(Refusal::Stopping.name());
+    service.pipeline.recorder().refused(Refusal::Stopping.name());
     let mut response = response::refusal(Refusal::Stopping, service.jitter());
     response::close(&mut response);
     response
 }
 
 fn refuse_origin(service: &HttpService, foreign: &OriginError) -> Response {
-    service.exchange.recorder().refused(match foreign {
+    service.pipeline.recorder().refused(match foreign {
         OriginError::NoHost | OriginError::Host(_) => "foreign_host",
         OriginError::Origin(_) => "foreign_origin",
     });

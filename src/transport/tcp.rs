@@ -17,10 +17,10 @@ use super::conversation::{Conversation, Wakeup, idle};
 use super::lines::{LineBuffer, ReceivedLine};
 use super::proxy_header;
 use super::{HttpProtocol, HttpService};
-use crate::exchange::Rejected;
 use crate::mcp::refusal::Refusal;
 use crate::mcp::{RpcError, code, one_line};
 use crate::net::{Admitted, PARTING_TIME, Protocol, Socket, Stream, part};
+use crate::pipeline::Rejected;
 
 /// Serves lines.
 pub struct LineProtocol {
@@ -29,7 +29,7 @@ pub struct LineProtocol {
 }
 
 impl LineProtocol {
-    /// Serves the messages of the exchange behind `service`, within the limits of `http`.
+    /// Serves the messages of the pipeline behind `service`, within the limits of `http`.
     #[must_use]
     pub fn new(service: Arc<HttpService>, http: Arc<HttpProtocol>) -> Arc<LineProtocol> {
         Arc::new(LineProtocol { service, http })

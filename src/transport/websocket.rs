@@ -99,7 +99,7 @@ impl WebSocket {
 
     /// Serves the client until one of both ends the connection.
     pub(super) fn serve(self, mut socket: Box<Socket<Stream>>) -> impl Future<Output = ()> + Send {
-        let counted = self.service.exchange.recorder().turned_to("websocket");
+        let counted = self.service.pipeline.recorder().turned_to("websocket");
         async move {
             match self.converse(&mut socket).await {
                 Ok(()) => Box::pin(part(&mut socket)).await,

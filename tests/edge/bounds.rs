@@ -33,7 +33,7 @@ async fn the_description_of_a_client_is_limited_in_size() {
             }
         }
     }
-    assert_eq!(server.edge.exchange().sessions().len(), 2, "a refused initialize left a session");
+    assert_eq!(server.edge.pipeline().sessions().len(), 2, "a refused initialize left a session");
     assert_eq!(server.recorder.metrics().by_label(Metric::MessagesRefused)["bad_request"], 2);
 }
 
@@ -70,7 +70,7 @@ async fn a_subscription_beyond_the_sessions_limit_or_refused_is_not_kept_and_the
     let mut wire = server.wire().await;
     let subscribe = |uri: &str| request(1, "resources/subscribe", &json!({ "uri": uri }));
     assert!(wire.legacy(&session, &subscribe("test://refused")).await.json()["error"].is_object());
-    assert!(server.edge.exchange().sessions().subscribed_uris().is_empty(), "what was refused is forgotten");
+    assert!(server.edge.pipeline().sessions().subscribed_uris().is_empty(), "what was refused is forgotten");
     for n in 0..1_000 {
         let reply = wire.legacy(&session, &subscribe(&format!("test://{n}"))).await;
         assert_eq!(reply.json()["result"], json!({}), "{n}");

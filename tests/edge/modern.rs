@@ -67,7 +67,7 @@ async fn discover_list_and_call_need_no_session() {
     assert_eq!((called.status, called.header("content-type")), (200, Some("application/json")));
     assert_eq!(called.json()["result"]["echo"], json!({ "a": 1 }));
     assert_eq!(called.json()["result"]["resultType"], "complete");
-    assert_eq!(server.edge.exchange().sessions().len(), 0);
+    assert_eq!(server.edge.pipeline().sessions().len(), 0);
 }
 
 #[tokio::test]

@@ -6,10 +6,10 @@ use std::sync::Arc;
 use erlmcp::admission::{Gate, SharedBudget};
 use erlmcp::auth::client_address::ClientAddress;
 use erlmcp::config::ServiceConfig;
-use erlmcp::exchange::{Exchange, ExchangeOptions, LISTENERS_MAX};
 use erlmcp::mcp::{Provider, raw};
 use erlmcp::monitor::Recorder;
 use erlmcp::net::{self, Clients, Ending, Listener, ListenerOptions};
+use erlmcp::pipeline::{LISTENERS_MAX, Pipeline, PipelineOptions};
 use erlmcp::router::{Router, TaskKey};
 use erlmcp::telemetry::Traces;
 use erlmcp::telemetry::metrics::Metric;
@@ -99,7 +99,7 @@ impl Server {
             let _ = gate.handle(Event::View(with_a_budget()));
             budget = SharedBudget::of_cluster(&gate);
         }
-        let exchange = Exchange::start(ExchangeOptions {
+        let pipeline = Pipeline::start(PipelineOptions {
             relay: None,
             traces: Traces::default(),
             budget,
@@ -112,8 +112,8 @@ impl Server {
             drain: ending.state.clone(),
             stop: stop.clone(),
         });
-        let rates = exchange.rates();
-        let edge = HttpService::new(exchange, config.clone(), address);
+        let rates = pipeline.rates();
+        let edge = HttpService::new(pipeline, config.clone(), address);
         let routes = edge.routes().merge(about_the_node());
         let http = HttpProtocol::new((Some(edge.clone()), routes), &config, &ending, rates.clone());
         let options = ListenerOptions { gate, recorder: recorder.clone(), rates, refused_max: 256, ending };

@@ -54,11 +54,11 @@ async fn a_thousand_large_descriptions_keep_no_more_than_the_budget() {
     let mut wire = Wire::connect_from(HOSTILE, server.address).await;
     for _ in 0..1_000 {
         assert_eq!(wire.post(&[], &large).await.status, 200);
-        let kept = server.edge.exchange().sessions().kept_bytes();
+        let kept = server.edge.pipeline().sessions().kept_bytes();
         assert!(kept <= BUDGET, "{kept} bytes are kept");
     }
     assert_eq!(ping(&server, &honest).await, 200);
-    assert!(server.edge.exchange().sessions().len() < 20);
+    assert!(server.edge.pipeline().sessions().len() < 20);
 }
 
 #[tokio::test]
@@ -98,7 +98,7 @@ async fn delivered_results_are_evicted_before_any_session_ends() {
         while wire.event().await.is_some() {}
         sessions.push(session);
     }
-    let kept = || server.edge.exchange().sessions().kept_bytes();
+    let kept = || server.edge.pipeline().sessions().kept_bytes();
     until("there is room again", || kept() <= 262_144 / 16 * 15).await;
     for session in sessions {
         assert_eq!(ping(&server, &session).await, 200);

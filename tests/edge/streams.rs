@@ -110,7 +110,7 @@ async fn break_off(server: &Server) -> String {
     wire.send_post(&session_headers(&session), &call(1, "wait", &json!({}))).await;
     server.fake.until_running(1).await;
     drop(wire);
-    until("the call is adopted", || server.edge.exchange().sessions().tasks() == 1).await;
+    until("the call is adopted", || server.edge.pipeline().sessions().tasks() == 1).await;
     session
 }
 
@@ -150,7 +150,7 @@ async fn a_dropped_call_continues_even_if_it_sends_messages_and_server_requests(
     wire.send_post(&headers, &call(1, "speak_late", &json!({}))).await;
     server.fake.until_running(1).await;
     drop(wire);
-    until("the call is adopted", || server.edge.exchange().sessions().tasks() == 1).await;
+    until("the call is adopted", || server.edge.pipeline().sessions().tasks() == 1).await;
     server.fake.gate.add_permits(1);
     server.fake.until_finished(1).await;
 }
@@ -300,7 +300,7 @@ async fn a_quiet_stream_sends_comments() {
 #[tokio::test]
 async fn the_end_of_a_session_frees_its_streams_calls_and_memory() {
     let server = Server::with(|config| config.http.sse_after_ms = 20).await;
-    let sessions = server.edge.exchange().sessions();
+    let sessions = server.edge.pipeline().sessions();
     let (session, mut wire) = (server.session().await, server.wire().await);
     let (mut own, _) = listen(&server, &session).await;
     wire.legacy(&session, &call(1, "push", &json!({ "count": 3 }))).await;
@@ -321,11 +321,11 @@ async fn the_end_of_a_session_frees_its_streams_calls_and_memory() {
 #[tokio::test]
 async fn idle_sessions_end_unless_their_stream_is_open() {
     let server = Server::start().await;
-    let exchange = server.edge.exchange();
+    let pipeline = server.edge.pipeline();
     let (idle, listening) = (server.session().await, server.session().await);
     let (stream, _) = listen(&server, &listening).await;
     let later = clock::monotonic_ms() + 1_800_001;
-    exchange.sweep(later).await;
+    pipeline.sweep(later).await;
     assert_eq!(server.fake.ended.lock().unwrap().as_slice(), std::slice::from_ref(&idle));
     assert_eq!(server.wire().await.legacy(&idle, &call(1, "echo", &json!({}))).await.status, 404);
     assert_eq!(server.wire().await.legacy(&listening, &call(1, "echo", &json!({}))).await.status, 200);
@@ -339,7 +339,7 @@ async fn a_client_that_does_not_read_bounds_what_is_kept_for_it() {
         config.replay_bytes_max = 16 * 1024;
     })
     .await;
-    let sessions = server.edge.exchange().sessions();
+    let sessions = server.edge.pipeline().sessions();
     let (session, mut wire) = (server.session().await, server.wire().await);
     wire.send_post(&session_headers(&session), &call(1, "flood", &json!({ "count": 20_000 }))).await;
     server.fake.until_running(1).await;

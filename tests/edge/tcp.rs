@@ -42,7 +42,7 @@ async fn a_client_that_closes_its_side_gets_every_response() {
         [initialize("2025-11-25"), request(1, "tools/list", &json!({})), request(2, "ping", &json!({}))];
     let all = replies(&server, lines.join("\n\n").as_bytes()).await;
     assert_eq!(all.len(), 3, "{all:?}");
-    assert!(server.edge.exchange().sessions().is_empty());
+    assert!(server.edge.pipeline().sessions().is_empty());
 }
 
 #[tokio::test]

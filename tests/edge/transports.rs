@@ -322,9 +322,9 @@ async fn a_session_ends_with_the_connection_that_it_belongs_to() {
     let server = Server::start().await;
     for transport in [Transport::Tcp, Transport::WebSocket, Transport::Sse] {
         let client = Client::connect(&server, transport, Age::Legacy).await;
-        assert_eq!(server.edge.exchange().sessions().len(), 1, "{transport:?}");
+        assert_eq!(server.edge.pipeline().sessions().len(), 1, "{transport:?}");
         drop(client);
-        until("the session ends", || server.edge.exchange().sessions().is_empty()).await;
+        until("the session ends", || server.edge.pipeline().sessions().is_empty()).await;
     }
 }
 

@@ -12,7 +12,7 @@ const ROWS: &[&[&str]] = &[
     &["node"],
     &["cluster"],
     &["transport", "admin"],
-    &["exchange"],
+    &["pipeline"],
     &["relay"],
     &["net", "router", "upstream"],
     &["admission", "session", "monitor"],

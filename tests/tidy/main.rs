@@ -32,7 +32,7 @@ const CONFINED: &[(&str, &[&str], bool)] = &[
 const HTTP: &[&str] = &["axum", "http", "hyper"];
 
 /// Crates that a folder must not name.
-const KEPT_OUT: &[(&str, &[&str])] = &[("src/exchange", HTTP), ("src/net", HTTP)];
+const KEPT_OUT: &[(&str, &[&str])] = &[("src/pipeline", HTTP), ("src/net", HTTP)];
 
 /// Crates, and the folder in each whose files must not form an import circle.
 const ACYCLIC_FILES: &[(&str, &str)] =
@@ -108,7 +108,7 @@ fn confined_crates(s: &Source<'_>, violations: &mut Vec<String>) {
             }
         }
     }
-    // Messages are read in `exchange`, for every transport.
+    // Messages are read in `pipeline`, for every transport.
     if s.path.starts_with("src/transport") {
         let before = |at: usize| {
             s.shipped[..at].trim_end().ends_with(['{', ',']) || s.shipped[..at].ends_with("mcp::")
@@ -272,7 +272,7 @@ mod samples {
         caught("storage/src/log.rs", "//! X.\nfn a(b: openraft::Vote) {}\n", "openraft may be named only in");
         caught("src/router/mod.rs", "//! X.\nuse axum::Router;\n", "axum may be named only in");
         caught("src/admission/gate.rs", "//! X.\nuse governor::Quota;\n", "governor may be named only in");
-        caught("src/exchange/a.rs", "//! X.\nuse http::HeaderMap;\n", "src/exchange must not name http");
+        caught("src/pipeline/a.rs", "//! X.\nuse http::HeaderMap;\n", "src/pipeline must not name http");
         caught("src/transport/a.rs", "//! X.\nuse crate::mcp::{Era, parse};\n", "must not parse messages");
         fine("src/transport/a.rs", "//! X.\nfn a(b: &str) -> u8 { b.parse().unwrap_or(0) }\n");
         fine("src/admin/health.rs", "//! X.\nuse axum::Router;\n");
@@ -296,7 +296,7 @@ mod samples {
     fn imports_against_the_layers_are_caught() {
         caught("src/mcp/parse.rs", "//! X.\nuse crate::router::Route;\n", "layer");
         caught("src/mcp/mod.rs", "//! X.\nuse super::router::Route;\n", "layer");
-        caught("src/session/id.rs", "//! X.\nuse crate::{clock, exchange::Exchange};\n", "layer");
+        caught("src/session/id.rs", "//! X.\nuse crate::{clock, pipeline::Pipeline};\n", "layer");
         caught("src/session/id.rs", "//! X.\nuse crate::admission::Gate;\n", "same row");
         caught("src/router/merge.rs", "//! X.\nfn a() { crate::transport::b(); }\n", "layer");
         caught("src/gadget.rs", "//! X.\n", "not in the layer table");

@@ -6,10 +6,10 @@ use std::sync::Arc;
 use erlmcp::admission::drain::DrainState;
 use erlmcp::admission::{Gate, SharedBudget};
 use erlmcp::config::ServiceConfig;
-use erlmcp::exchange::{Exchange, ExchangeOptions, LISTENERS_MAX};
 use erlmcp::mcp::{Era, raw};
 use erlmcp::monitor::Recorder;
 use erlmcp::net::{self, Ending, Listener, ListenerOptions};
+use erlmcp::pipeline::{LISTENERS_MAX, Pipeline, PipelineOptions};
 use erlmcp::router::{Router, TaskKey};
 use erlmcp::transport::{HttpProtocol, HttpService};
 use erlmcp::upstream::{UpstreamOptions, Upstreams};
@@ -38,7 +38,7 @@ impl Node {
         let socket = net::bind("127.0.0.1:0".parse().unwrap(), 64, 0).unwrap();
         let address = socket.local_addr().unwrap();
         let key = TaskKey::random();
-        let exchange = Exchange::start(ExchangeOptions {
+        let pipeline = Pipeline::start(PipelineOptions {
             traces: Default::default(),
             relay: None,
             budget: SharedBudget::default(),
@@ -51,8 +51,8 @@ impl Node {
             drain: DrainState::default(),
             stop: stop.clone(),
         });
-        let rates = exchange.rates();
-        let edge = HttpService::new(exchange, config.clone(), address);
+        let rates = pipeline.rates();
+        let edge = HttpService::new(pipeline, config.clone(), address);
         let ending = Ending::at_once(stop.clone());
         let http = HttpProtocol::new((Some(edge.clone()), edge.routes()), &config, &ending, rates.clone());
         let gate = Gate::alone(config.http.connections_max);

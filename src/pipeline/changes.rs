@@ -9,7 +9,7 @@ use bytes::Bytes;
 use tokio::sync::broadcast::error::RecvError;
 
 use super::subscription_guard::renew;
-use super::{Exchange, capabilities};
+use super::{Pipeline, capabilities};
 use crate::mcp::{Catalog, Era, Event, ListKind, Method, RawObject, encode_notification};
 use crate::session::Shortage;
 use crate::util::clock;
@@ -48,24 +48,24 @@ impl Versions {
     }
 }
 
-/// Starts the tasks; they end with the exchange's stop.
-pub(super) fn follow(exchange: &Arc<Exchange>) {
-    let stop = &exchange.stop;
-    tokio::spawn(stop.clone().run_until_cancelled_owned(lists(exchange.clone())));
-    tokio::spawn(stop.clone().run_until_cancelled_owned(updates(exchange.clone())));
-    tokio::spawn(stop.clone().run_until_cancelled_owned(sweeps(exchange.clone())));
-    tokio::spawn(stop.clone().run_until_cancelled_owned(evict_while_low(exchange.clone())));
+/// Starts the tasks; they end with the pipeline's stop.
+pub(super) fn follow(pipeline: &Arc<Pipeline>) {
+    let stop = &pipeline.stop;
+    tokio::spawn(stop.clone().run_until_cancelled_owned(lists(pipeline.clone())));
+    tokio::spawn(stop.clone().run_until_cancelled_owned(updates(pipeline.clone())));
+    tokio::spawn(stop.clone().run_until_cancelled_owned(sweeps(pipeline.clone())));
+    tokio::spawn(stop.clone().run_until_cancelled_owned(evict_while_low(pipeline.clone())));
 }
 
-async fn lists(exchange: Arc<Exchange>) {
-    let mut catalog = exchange.router.catalog(Era::Legacy);
+async fn lists(pipeline: Arc<Pipeline>) {
+    let mut catalog = pipeline.router.catalog(Era::Legacy);
     let mut seen = Versions::of(&catalog.borrow_and_update());
     while catalog.changed().await.is_ok() {
         let newest = catalog.borrow_and_update().clone();
         let now = Versions::of(&newest);
         for kind in seen.differing(now) {
             if capabilities::has_flag(&newest, kind.capability(), "listChanged") {
-                notify_sessions(&exchange, &encode_notification(&kind.changed_method(), None)).await;
+                notify_sessions(&pipeline, &encode_notification(&kind.changed_method(), None)).await;
             }
         }
         seen = now;
@@ -73,23 +73,23 @@ async fn lists(exchange: Arc<Exchange>) {
 }
 
 /// Notifies all sessions, one part of the table at a time so that other tasks can run.
-async fn notify_sessions(exchange: &Exchange, message: &Bytes) {
+async fn notify_sessions(pipeline: &Pipeline, message: &Bytes) {
     let mut part = 0;
-    while let Some(sessions) = exchange.sessions.part(part) {
+    while let Some(sessions) = pipeline.sessions.part(part) {
         sessions.iter().for_each(|session| session.push_level(message.clone()));
         part += 1;
         tokio::task::yield_now().await;
     }
 }
 
-async fn updates(exchange: Arc<Exchange>) {
-    let mut events = exchange.router.events();
+async fn updates(pipeline: Arc<Pipeline>) {
+    let mut events = pipeline.router.events();
     loop {
         match events.recv().await {
-            Ok(Event::ResourceUpdated { uri }) => notify_subscribers(&exchange, &uri),
+            Ok(Event::ResourceUpdated { uri }) => notify_subscribers(&pipeline, &uri),
             Ok(Event::TaskChanged { .. }) => {}
             Ok(Event::UpstreamStarted) => {
-                tokio::spawn(exchange.stop.clone().run_until_cancelled_owned(renew(exchange.clone())));
+                tokio::spawn(pipeline.stop.clone().run_until_cancelled_owned(renew(pipeline.clone())));
             }
             Err(RecvError::Lagged(missed)) => {
                 tracing::debug!(
@@ -97,15 +97,15 @@ async fn updates(exchange: Arc<Exchange>) {
                     "some events were lost; clients are notified that all their \
                     subscribed resources have changed"
                 );
-                exchange.sessions.subscribed_uris().iter().for_each(|uri| notify_subscribers(&exchange, uri));
+                pipeline.sessions.subscribed_uris().iter().for_each(|uri| notify_subscribers(&pipeline, uri));
             }
             Err(RecvError::Closed) => return,
         }
     }
 }
 
-pub(super) fn notify_subscribers(exchange: &Exchange, uri: &str) {
-    let sessions = exchange.sessions.subscribers(uri);
+pub(super) fn notify_subscribers(pipeline: &Pipeline, uri: &str) {
+    let sessions = pipeline.sessions.subscribers(uri);
     if sessions.is_empty() {
         return;
     }
@@ -115,25 +115,25 @@ pub(super) fn notify_subscribers(exchange: &Exchange, uri: &str) {
 }
 
 /// Frees memory while sessions keep too many bytes together. What was delivered goes first, then sessions.
-async fn evict_while_low(exchange: Arc<Exchange>) {
+async fn evict_while_low(pipeline: Arc<Pipeline>) {
     loop {
-        exchange.sessions.short_of_bytes().await;
-        exchange.sessions.drop_delivered();
-        while !exchange.sessions.is_low() && exchange.evict_session(Shortage::Bytes) {
+        pipeline.sessions.short_of_bytes().await;
+        pipeline.sessions.drop_delivered();
+        while !pipeline.sessions.is_low() && pipeline.evict_session(Shortage::Bytes) {
             tokio::task::yield_now().await;
         }
         tokio::time::sleep(EVICTION_INTERVAL).await;
     }
 }
 
-async fn sweeps(exchange: Arc<Exchange>) {
+async fn sweeps(pipeline: Arc<Pipeline>) {
     loop {
         tokio::time::sleep(SWEEP_INTERVAL).await;
-        exchange.sweep(clock::monotonic_ms()).await;
+        pipeline.sweep(clock::monotonic_ms()).await;
     }
 }
 
-impl Exchange {
+impl Pipeline {
     /// Ends the sessions that are idle at `now_ms`, and frees their resources everywhere.
     pub async fn sweep(&self, now_ms: u64) {
         let mut part = 0;

@@ -18,7 +18,7 @@ use tokio::sync::{OwnedSemaphorePermit, broadcast, watch};
 use super::changes::Versions;
 use super::legacy::lost;
 use super::subscription_guard::SubscriptionGuard;
-use super::{Exchange, bounds, capabilities};
+use super::{Pipeline, bounds, capabilities};
 use crate::admission::Slot;
 use crate::mcp::refusal::Refusal;
 use crate::mcp::{
@@ -49,7 +49,7 @@ const ACKNOWLEDGE_WITHIN: Duration = Duration::from_millis(500);
 
 /// One open listening stream.
 pub(super) struct Listening {
-    exchange: Arc<Exchange>,
+    pipeline: Arc<Pipeline>,
     id: Id,
     slot: Option<Arc<Slot>>,
     lists: Vec<ListKind>,
@@ -92,24 +92,24 @@ enum NamedChange {
 /// # Errors
 /// -32602 for a malformed filter; the refusal if there are too many listeners.
 pub(super) fn open(
-    exchange: &Arc<Exchange>,
+    pipeline: &Arc<Pipeline>,
     request: &Request,
     caller: Caller,
     slot: Option<Arc<Slot>>,
 ) -> Result<Listening, RpcError> {
-    let mut catalog = exchange.router.catalog(Era::Modern);
+    let mut catalog = pipeline.router.catalog(Era::Modern);
     let Filter { lists, uris, tasks } = read(request, &catalog.borrow_and_update())?;
-    let own = |id: String| Some((exchange.router.routes().task(&caller, &id)?, id));
+    let own = |id: String| Some((pipeline.router.routes().task(&caller, &id)?, id));
     let tasks: HashMap<_, _> = tasks.into_iter().filter_map(own).collect();
-    let permit = exchange.listeners.clone().try_acquire_owned();
+    let permit = pipeline.listeners.clone().try_acquire_owned();
     let permit = Some(permit.map_err(|_| RpcError::from(Refusal::ListenersFull))?);
     let named = (!uris.is_empty() || !tasks.is_empty()).then(|| {
-        let (caller, events) = (caller.detached(), exchange.router.events());
+        let (caller, events) = (caller.detached(), pipeline.router.events());
         Box::new(NamedChanges { caller, uris, tasks, events, subscription: None, subscribing: None })
     });
     let (id, unsent) = (request.id.clone(), VecDeque::new());
     let mut listening = Listening {
-        exchange: exchange.clone(),
+        pipeline: pipeline.clone(),
         id,
         slot,
         lists,
@@ -120,7 +120,7 @@ pub(super) fn open(
         held: None,
         permit,
     };
-    if !listening.named.as_mut().is_some_and(|named| named.subscribe(exchange)) {
+    if !listening.named.as_mut().is_some_and(|named| named.subscribe(pipeline)) {
         listening.acknowledge();
     }
     Ok(listening)
@@ -173,12 +173,12 @@ impl Listening {
                     Err(_) => break,
                 },
                 Some(change) = named => self.note(change),
-                () = self.exchange.stop.cancelled() => break,
+                () = self.pipeline.stop.cancelled() => break,
                 () = lost(self.slot.as_deref()) => break,
             }
         }
         (self.permit, self.named) = (None, None);
-        Some(encode_modern_result(&self.id, &self.tagged(RawObject::new()), &self.exchange.server_info))
+        Some(encode_modern_result(&self.id, &self.tagged(RawObject::new()), &self.pipeline.server_info))
     }
 
     /// Names the accepted part of the filter in the first message.
@@ -224,11 +224,11 @@ impl Listening {
             {
                 self.unsent.push_back((
                     method,
-                    self.exchange.router.routes().task_params(&named.caller, &task, &params),
+                    self.pipeline.router.routes().task_params(&named.caller, &task, &params),
                 ));
             }
             // It may have taken the place of an upstream that had the subscriptions.
-            NamedChange::Event(Event::UpstreamStarted) => _ = named.subscribe(&self.exchange),
+            NamedChange::Event(Event::UpstreamStarted) => _ = named.subscribe(&self.pipeline),
             NamedChange::Event(_) => {}
         }
     }
@@ -245,10 +245,10 @@ impl Listening {
 
 impl NamedChanges {
     /// Begins to subscribe to the resources; false if there are none.
-    fn subscribe(&mut self, exchange: &Arc<Exchange>) -> bool {
+    fn subscribe(&mut self, pipeline: &Arc<Pipeline>) -> bool {
         self.subscribing = (!self.uris.is_empty()).then(|| {
             let uris = self.uris.iter().cloned().collect();
-            let subscription = SubscriptionGuard::in_resources(exchange.clone(), self.caller.clone(), uris);
+            let subscription = SubscriptionGuard::in_resources(pipeline.clone(), self.caller.clone(), uris);
             (subscription, Deadline::after(ACKNOWLEDGE_WITHIN))
         });
         self.subscribing.is_some()

@@ -15,7 +15,7 @@ use tokio::sync::mpsc;
 use tokio_util::sync::CancellationToken;
 
 use super::listen::Listening;
-use super::{EncodedResponse, Exchange, MessageOrigin, PendingCall, Rejected, StreamItem};
+use super::{EncodedResponse, PendingCall, Pipeline, Rejected, RequestContext, StreamItem};
 use crate::mcp::{Id, Outbound, Request, RpcError, Version};
 use crate::session::{EventId, LoggedEvent, OWN_STREAM, Reader, Session};
 use crate::util::timer::Deadline;
@@ -105,7 +105,7 @@ struct LogReader {
     drain: Option<CancellationToken>,
 }
 
-impl Exchange {
+impl Pipeline {
     /// Events of a call, in its session if there is one.
     pub(super) fn events(&self, call: PendingCall, session: Option<(Arc<Session>, Arc<Request>)>) -> Events {
         let http = &self.config.http;
@@ -129,7 +129,11 @@ impl Exchange {
     ///
     /// # Errors
     /// The session does not exist, or the events after `last_event_id` are no longer stored.
-    pub fn open_stream(&self, from: &MessageOrigin, last_event_id: Option<&str>) -> Result<Events, Rejected> {
+    pub fn open_stream(
+        &self,
+        from: &RequestContext,
+        last_event_id: Option<&str>,
+    ) -> Result<Events, Rejected> {
         let session = self.session(from)?;
         let after = last_event_id.filter(|text| !text.is_empty()).map(|text| {
             text.parse::<EventId>()
@@ -151,7 +155,7 @@ impl Exchange {
     /// The session does not exist.
     pub fn own_messages(
         &self,
-        from: &MessageOrigin,
+        from: &RequestContext,
     ) -> Result<impl Stream<Item = Bytes> + Send + use<>, Rejected> {
         let reader =
             self.session(from)?.read(None).map_err(|gone| RpcError::invalid_request(gone.to_string()))?;
@@ -168,7 +172,7 @@ impl Exchange {
     ///
     /// # Errors
     /// The session does not exist.
-    pub fn end_session(self: &Arc<Self>, from: &MessageOrigin) -> Result<(), Rejected> {
+    pub fn end_session(self: &Arc<Self>, from: &RequestContext) -> Result<(), Rejected> {
         self.end(&self.session(from)?);
         Ok(())
     }

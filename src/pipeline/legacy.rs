@@ -5,8 +5,8 @@ use std::time::Duration;
 
 use tracing::Instrument as _;
 
-use super::spans::{end_span, log_span};
-use super::{EncodedResponse, Exchange, MessageOrigin, PendingCall, Rejected, Reply, capabilities};
+use super::record::{end_span, log_span};
+use super::{EncodedResponse, PendingCall, Pipeline, Rejected, Reply, RequestContext, capabilities};
 use crate::admission::Slot;
 use crate::mcp::refusal::Refusal;
 use crate::mcp::{
@@ -17,12 +17,12 @@ use crate::session::{NotBegun, RunningRequest, Session, Shortage};
 use crate::util::clock;
 use crate::util::timer::Deadline;
 
-impl Exchange {
+impl Pipeline {
     /// The live session that the sender names.
     ///
     /// # Errors
     /// 400 without a session id; 404 if the session does not exist (any more) or belongs to another client.
-    pub(super) fn session(&self, from: &MessageOrigin) -> Result<Arc<Session>, RpcError> {
+    pub(super) fn session(&self, from: &RequestContext) -> Result<Arc<Session>, RpcError> {
         let Some(id) = &from.session_id else {
             let text = match &from.headers {
                 Some(_) => "Mcp-Session-Id is missing; send initialize first",
@@ -51,7 +51,7 @@ impl Exchange {
             return Ok(self.list(Era::Legacy, kind, &request));
         }
         if let Some(reader) = session.replay_response(&request.id, || request.fingerprint()) {
-            return Ok(Reply::Events(Exchange::replay_response(reader)));
+            return Ok(Reply::Events(Pipeline::replay_response(reader)));
         }
         let running = session.begin(&request.id).map_err(|not| {
             let error = match not {

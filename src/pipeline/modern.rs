@@ -7,10 +7,10 @@ use tokio_util::sync::CancellationToken;
 use tracing::Instrument as _;
 
 use super::legacy::lost;
+use super::record::{end_span, log_span};
 use super::revision::missing;
-use super::spans::{end_span, log_span};
 use super::{
-    EncodedResponse, Events, Exchange, MessageOrigin, PendingCall, Rejected, Reply, Revision, capabilities,
+    EncodedResponse, Events, PendingCall, Pipeline, Rejected, Reply, RequestContext, Revision, capabilities,
     input_requests, listen,
 };
 use crate::admission::Slot;
@@ -21,12 +21,12 @@ use crate::mcp::{
 };
 use crate::util::clock;
 
-impl Exchange {
+impl Pipeline {
     pub(super) fn serve_modern(
         self: &Arc<Self>,
         request: Request,
         revision: Revision,
-        from: &MessageOrigin,
+        from: &RequestContext,
     ) -> Result<Reply, Rejected> {
         let Revision::Modern(version) = revision else { unreachable!("{revision:?} is not modern") };
         let refuse = |error: RpcError| Rejected::of(&request.id, error);

@@ -1,6 +1,6 @@
 //! The path of one message: protocol era, session, provider, and response.
 //!
-//! A transport cuts bytes into messages, passes them to [`Exchange::receive`], and writes what comes back.
+//! A transport cuts bytes into messages, passes them to [`Pipeline::receive`], and writes what comes back.
 //! This module knows nothing of HTTP except the status of an error.
 
 mod batch;
@@ -8,7 +8,9 @@ mod bounds;
 mod call;
 mod capabilities;
 mod changes;
+mod context;
 mod delivery;
+mod forward;
 mod handshake;
 mod headers;
 mod input_requests;
@@ -16,11 +18,9 @@ mod legacy;
 mod listen;
 mod lists;
 mod modern;
-mod origin;
-mod relayed;
+mod record;
 mod response;
 mod revision;
-mod spans;
 mod subscription_guard;
 
 use std::sync::Arc;
@@ -31,9 +31,9 @@ use serde_json::json;
 use tokio::sync::Semaphore;
 use tokio_util::sync::CancellationToken;
 
+pub use context::RequestContext;
 pub use delivery::{Events, StreamEvent};
 pub use listen::LISTENERS_MAX;
-pub use origin::MessageOrigin;
 pub use response::{EncodedResponse, Rejected};
 
 use call::{PendingCall, StreamItem};
@@ -51,8 +51,8 @@ use crate::session::{Session, Sessions, Shortage, mint};
 use crate::telemetry::Traces;
 use crate::util::clock;
 
-/// Parts of an exchange.
-pub struct ExchangeOptions {
+/// Parts of a pipeline.
+pub struct PipelineOptions {
     /// Route to all providers.
     pub router: Arc<Router>,
     /// Counters of messages and calls.
@@ -78,7 +78,7 @@ pub struct ExchangeOptions {
 }
 
 /// Serves messages of both eras.
-pub struct Exchange {
+pub struct Pipeline {
     router: Arc<Router>,
     node_id: u64,
     recorder: Arc<Recorder>,
@@ -116,11 +116,11 @@ pub enum Reply {
     Cancelled(Id),
 }
 
-impl Exchange {
+impl Pipeline {
     /// Starts to serve; its tasks end with `options.stop`.
     #[must_use]
-    pub fn start(options: ExchangeOptions) -> Arc<Exchange> {
-        let exchange = Arc::new(Exchange {
+    pub fn start(options: PipelineOptions) -> Arc<Pipeline> {
+        let pipeline = Arc::new(Pipeline {
             node_id: options.node_id,
             sessions: Sessions::new(options.node_id, options.config.clone()),
             listeners: Arc::new(Semaphore::new(options.listeners_max)),
@@ -136,18 +136,18 @@ impl Exchange {
             traces: options.traces,
             relay: options.relay,
         });
-        changes::follow(&exchange);
-        let cleaned = exchange.clone();
+        changes::follow(&pipeline);
+        let cleaned = pipeline.clone();
         tokio::spawn(async move {
             if let Some(rates) = &cleaned.rates {
                 cleaned.stop.run_until_cancelled(rates.clean()).await;
             }
         });
-        exchange
+        pipeline
     }
 
     /// Serves what a client sent: one message, or several in revisions that allow it.
-    pub async fn receive(self: &Arc<Self>, frame: Bytes, from: &MessageOrigin) -> Reply {
+    pub async fn receive(self: &Arc<Self>, frame: Bytes, from: &RequestContext) -> Reply {
         let reply = match self.read_batch(&frame, from) {
             Ok(Some(messages)) => return Box::pin(self.serve_batch(messages, from)).await,
             Ok(None) => self.receive_one(frame, from).await,
@@ -159,7 +159,7 @@ impl Exchange {
         }
     }
 
-    async fn receive_one(self: &Arc<Self>, frame: Bytes, from: &MessageOrigin) -> Result<Reply, Rejected> {
+    async fn receive_one(self: &Arc<Self>, frame: Bytes, from: &RequestContext) -> Result<Reply, Rejected> {
         let mut message = parse(frame)?;
         let version =
             from.version().map_err(|error| Rejected { id: message.request_id().cloned(), error })?;
@@ -175,7 +175,7 @@ impl Exchange {
 
     /// Headers that repeat parts of a modern request must match it, and a stream needs a client that takes
     /// one.
-    fn check_form(&self, request: &mut Request, from: &MessageOrigin) -> Result<(), RpcError> {
+    fn check_form(&self, request: &mut Request, from: &RequestContext) -> Result<(), RpcError> {
         if let Some(sent) = &from.headers {
             headers::check(sent, request, |tool| self.router.routes().header_params(Era::Modern, tool))?;
             request.param_headers = headers::params(sent);
@@ -201,7 +201,7 @@ impl Exchange {
         self: &Arc<Self>,
         mut message: Message,
         revision: Revision,
-        from: &MessageOrigin,
+        from: &RequestContext,
     ) -> Result<Reply, Rejected> {
         self.recorder.message_in();
         let span = self.begin_span(&mut message, revision, from);
@@ -231,7 +231,7 @@ impl Exchange {
         self: &Arc<Self>,
         message: Message,
         revision: Revision,
-        from: &MessageOrigin,
+        from: &RequestContext,
     ) -> Result<Reply, Rejected> {
         if let Some(rates) = &self.rates
             && let Err(too_fast) = rates.check(&from.principal, from.address, &message)

@@ -12,7 +12,7 @@ use futures_util::stream::iter;
 use tokio::sync::mpsc;
 use tokio_util::sync::{CancellationToken, DropGuard};
 
-use super::Exchange;
+use super::Pipeline;
 use super::changes::notify_subscribers;
 use super::legacy::caller_of;
 use crate::mcp::{Caller, Held, Id, Meta, Method, RawObject, Request, Responder};
@@ -31,7 +31,7 @@ pub(super) struct SubscriptionGuard {
 impl SubscriptionGuard {
     /// Subscribes to each of `uris` in a task.
     pub(super) fn in_resources(
-        exchange: Arc<Exchange>,
+        pipeline: Arc<Pipeline>,
         caller: Caller,
         uris: Vec<String>,
     ) -> SubscriptionGuard {
@@ -40,7 +40,7 @@ impl SubscriptionGuard {
         let held = over.clone().drop_guard();
         tokio::spawn(over.run_until_cancelled_owned(async move {
             let asked = iter(uris).map(async |uri| {
-                let held = subscribe(&exchange, &caller, &uri).await;
+                let held = subscribe(&pipeline, &caller, &uri).await;
                 let _ = tell.try_send(uri);
                 held
             });
@@ -58,25 +58,25 @@ impl SubscriptionGuard {
 }
 
 /// Subscribes for all sessions again, as their providers may have been replaced, and notifies them.
-pub(super) async fn renew(exchange: Arc<Exchange>) {
+pub(super) async fn renew(pipeline: Arc<Pipeline>) {
     tokio::time::sleep(SETTLE).await;
-    let uris = exchange.sessions.subscribed_uris();
+    let uris = pipeline.sessions.subscribed_uris();
     let subscribers = |uri: &Arc<str>| {
-        let (uri, sessions) = (uri.clone(), exchange.sessions.subscribers(uri));
+        let (uri, sessions) = (uri.clone(), pipeline.sessions.subscribers(uri));
         sessions.into_iter().map(move |session| (uri.clone(), session))
     };
     let renewed =
         iter(uris.iter().flat_map(subscribers)).for_each_concurrent(AT_ONCE, async |(uri, session)| {
-            if let Some(held) = subscribe(&exchange, &caller_of(&session), &uri).await {
+            if let Some(held) = subscribe(&pipeline, &caller_of(&session), &uri).await {
                 session.hold(&uri, held);
             }
         });
     renewed.await;
-    uris.iter().for_each(|uri| notify_subscribers(&exchange, uri));
+    uris.iter().for_each(|uri| notify_subscribers(&pipeline, uri));
 }
 
 /// Returns the subscription that the provider keeps. Providers bound the wait themselves.
-async fn subscribe(exchange: &Exchange, caller: &Caller, uri: &str) -> Option<Held> {
+async fn subscribe(pipeline: &Pipeline, caller: &Caller, uri: &str) -> Option<Held> {
     let (responder, _frames) = Responder::new(None, CancellationToken::new());
     let request = Request {
         id: Id::from_number(0),
@@ -85,7 +85,7 @@ async fn subscribe(exchange: &Exchange, caller: &Caller, uri: &str) -> Option<He
         meta: Meta::default(),
         param_headers: Vec::new(),
     };
-    if let Err(error) = exchange.router.routes().serve(&request, caller, &responder).await {
+    if let Err(error) = pipeline.router.routes().serve(&request, caller, &responder).await {
         tracing::debug!(uri, error = ?error.message, "an upstream refused a subscription");
     }
     responder.take_held()

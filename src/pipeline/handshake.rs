@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use super::{EncodedResponse, Exchange, MessageOrigin, Rejected, Reply, bounds};
+use super::{EncodedResponse, Pipeline, Rejected, Reply, RequestContext, bounds};
 use crate::mcp::refusal::Refusal;
 use crate::mcp::{
     ClientCapabilities, Era, LEGACY_LATEST, RawJson, RawObject, Request, RpcError, Version, raw,
@@ -17,9 +17,9 @@ const CAPABILITIES_BYTES_MAX: usize = 16_384;
 /// Most sessions that are ended to open one.
 const EVICTIONS_MAX: usize = 4;
 
-impl Exchange {
+impl Pipeline {
     /// Opens a session. A client with an unknown version gets the newest legacy version.
-    pub(super) fn initialize(&self, request: &Request, from: &MessageOrigin) -> Result<Reply, Rejected> {
+    pub(super) fn initialize(&self, request: &Request, from: &RequestContext) -> Result<Reply, Rejected> {
         let started_us = clock::monotonic_us();
         if from.headers.is_none() && self.session(from).is_ok() {
             let text = "this connection already has a session";
@@ -66,7 +66,7 @@ impl Exchange {
     fn read_session_params(
         &self,
         request: &Request,
-        from: &MessageOrigin,
+        from: &RequestContext,
     ) -> Result<SessionParams, RpcError> {
         let bad = |what: &str| RpcError::invalid_params(format!("initialize: {what}")).with_status(400);
         let params = &request.params;

@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use parking_lot::Mutex;
 
-use super::{EncodedResponse, Exchange, Reply};
+use super::{EncodedResponse, Pipeline, Reply};
 use crate::mcp::{
     Catalog, Era, ListKind, Method, RawJson, RawObject, Request, Routing, Version, add_cache_meta,
     add_server_meta, encode_result_parts, raw,
@@ -18,7 +18,7 @@ const DISCOVER_TTL_MS: u64 = 60_000;
 #[derive(Default)]
 pub(super) struct Discovered(Mutex<Option<(Arc<Catalog>, RawJson)>>);
 
-impl Exchange {
+impl Pipeline {
     /// Resolves when `method` may be answered: lists, and what the node says of itself, wait until all
     /// upstreams have started for the first time, or have taken too long. Many clients ask only once.
     pub(super) async fn lists_whole(&self, era: Era, method: &Method) {

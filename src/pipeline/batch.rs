@@ -8,7 +8,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 use futures_util::future::join_all;
 
-use super::{Exchange, MessageOrigin, Rejected, Reply, Revision, VersionHeader, detect_revision};
+use super::{Pipeline, Rejected, Reply, RequestContext, Revision, VersionHeader, detect_revision};
 use crate::mcp::{Era, Message, Method, RpcError, parse, split_batch};
 
 /// The last revision that has them.
@@ -17,7 +17,7 @@ const LAST_REVISION: &str = "2025-03-26";
 /// Messages in one batch: each may be answered with a whole list.
 const MESSAGES_MAX: usize = 32;
 
-impl Exchange {
+impl Pipeline {
     /// The messages of a batch; `None` if `frame` is not a batch, or its session has none.
     ///
     /// # Errors
@@ -25,7 +25,7 @@ impl Exchange {
     pub(super) fn read_batch(
         &self,
         frame: &Bytes,
-        from: &MessageOrigin,
+        from: &RequestContext,
     ) -> Result<Option<Vec<Message>>, Rejected> {
         let text = frame.strip_prefix("\u{feff}".as_bytes()).unwrap_or(frame);
         if text.trim_ascii_start().first() != Some(&b'[') {
@@ -44,7 +44,11 @@ impl Exchange {
     }
 
     /// Serves `messages` side by side and responds when all have ended, in their order.
-    pub(super) async fn serve_batch(self: &Arc<Self>, messages: Vec<Message>, from: &MessageOrigin) -> Reply {
+    pub(super) async fn serve_batch(
+        self: &Arc<Self>,
+        messages: Vec<Message>,
+        from: &RequestContext,
+    ) -> Reply {
         for message in &messages {
             if let Message::Request(request) = message {
                 self.lists_whole(Era::Legacy, &request.method).await;
@@ -64,7 +68,7 @@ impl Exchange {
         if responses.is_empty() { Reply::Nothing } else { Reply::Batch(responses) }
     }
 
-    fn begin_one(self: &Arc<Self>, message: Message, from: &MessageOrigin) -> Reply {
+    fn begin_one(self: &Arc<Self>, message: Message, from: &RequestContext) -> Reply {
         self.accept(message, Revision::Legacy, from).unwrap_or_else(|refused| {
             self.recorder.refused(refused.reason());
             // A message that expects no response gets none.

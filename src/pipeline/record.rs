@@ -3,18 +3,18 @@
 use smol_str::ToSmolStr as _;
 use tracing::Span as LogSpan;
 
-use super::{Exchange, MessageOrigin, Revision};
+use super::{Pipeline, RequestContext, Revision};
 use crate::mcp::{Message, Method, RawJson, Request, RpcError, is_tool_error};
 use crate::telemetry::{OpenSpan, TraceHeaders};
 
-impl Exchange {
+impl Pipeline {
     /// Begins the span of a request if it is sampled, and leaves it in the request for those that serve it.
     /// A stream that stays open has none.
     pub(super) fn begin_span(
         &self,
         message: &mut Message,
         revision: Revision,
-        from: &MessageOrigin,
+        from: &RequestContext,
     ) -> Option<OpenSpan> {
         let Message::Request(request) = message else { return None };
         if !self.traces.are_made() || request.method == Method::Listen {

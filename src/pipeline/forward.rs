@@ -6,7 +6,7 @@ use bytes::Bytes;
 use tokio_util::sync::CancellationToken;
 
 use super::modern::caller_of;
-use super::{Exchange, Revision, VersionHeader, detect_revision};
+use super::{Pipeline, Revision, VersionHeader, detect_revision};
 use crate::mcp::{
     CallResult, Caller, Message, Outbound, RawJson, Request, Responder, RpcError, encode_call, parse,
 };
@@ -15,7 +15,7 @@ use crate::relay::{RelayedRequest, RelayedResponse};
 /// Bytes of notifications that are forwarded with a response; more are dropped.
 const MESSAGES_BYTES_MAX: usize = 64 * 1024;
 
-impl Exchange {
+impl Pipeline {
     /// Serves a modern request here, or on the node on which its call waits.
     pub(super) async fn serve_where_it_waits(
         &self,

@@ -13,7 +13,7 @@ use crate::mcp::{Era, RpcError};
 
 /// Sender of a message, and the way on which it came.
 #[derive(Clone)]
-pub struct MessageOrigin {
+pub struct RequestContext {
     /// The client's address.
     pub address: IpAddr,
     /// From credentials; `anonymous` without.
@@ -31,7 +31,7 @@ pub struct MessageOrigin {
     pub headers: Option<Vec<(SmolStr, SmolStr)>>,
 }
 
-impl MessageOrigin {
+impl RequestContext {
     /// `MCP-Protocol-Version`.
     ///
     /// # Errors
