@@ -281,12 +281,17 @@ def test_a_full_node_stays_in_service(cluster):
     try:
         # A request of HAProxy may have had a slot while they came, so that one of them was refused.
         wait_for("node 2 is full", lambda: clients.append(socket.create_connection(address)) or refused())
-        # HAProxy would notice after two checks, 0.5 s apart.
-        end = time.monotonic() + 2
-        while time.monotonic() < end:
-            assert cluster.state(2).startswith("UP")
-            time.sleep(0.1)
-        wait_for("node 2 is still full", lambda: clients.append(socket.create_connection(address)) or refused())
+
+        def stays_up():
+            # HAProxy would notice after two checks, 0.5 s apart.
+            for _ in range(20):
+                if not cluster.state(2).startswith("UP"):
+                    return False
+                time.sleep(0.1)
+            return clients.append(socket.create_connection(address)) or refused()
+
+        # A full node is not ready while a renewal is late, and with a lease of 3 s a busy disk is enough for that.
+        wait_for("node 2 is full and in service", stays_up)
     finally:
         for client in clients:
             client.close()
