@@ -183,7 +183,7 @@ show_difference() {
     url=http://127.0.0.1:$((base + $1 - 1))
     difference=$("$bin" reload --dry-run --url "$url" 2>/dev/null) || return 0
     if [[ $difference != *"no upstream has changed" ]]; then
-        say "  node $1 still runs with an older configuration: ${difference#*: }"
+        say "  node $1 still runs with an older configuration: ${difference#*applied: }"
         say "  to apply changed upstreams: $bin reload --url $url"
     fi
 }

@@ -2,14 +2,11 @@
 
 use std::sync::Arc;
 
+use super::reload::ReloadHandle;
 use super::state::NodeState;
 use super::token::AdminToken;
-use crate::admission::ClientRates;
-use crate::api::Reloaded;
+use crate::admission::CurrentRates;
 use crate::auth::host_check::HostCheck;
-
-/// Reads the configuration again; the error is its problem. True: only report what would change.
-pub type Reload = Box<dyn Fn(bool) -> Result<Reloaded, String> + Send + Sync>;
 
 /// State shared by the routes.
 pub struct Admin {
@@ -20,7 +17,7 @@ pub struct Admin {
     /// Checks who asks: a foreign page must not read `/cluster`.
     pub host_check: HostCheck,
     /// Applies a changed configuration.
-    pub reload: Reload,
+    pub reload: ReloadHandle,
     /// Limits on the rates of single clients, if they are on.
-    pub rates: Option<Arc<ClientRates>>,
+    pub rates: CurrentRates,
 }

@@ -104,10 +104,10 @@ impl Readiness {
         Readiness { drain, silence_ms_max: lease_ms / 2 }
     }
 
-    /// Every reason why new clients should go elsewhere; empty means ready. `has_place`: there is a
+    /// Every reason why new clients should go elsewhere; empty means ready. `has_share`: there is a
     /// connection for them, with or without contact to the cluster.
     #[must_use]
-    pub fn reasons(&self, status: &ReplicaStatus, view: &View, has_place: bool) -> Vec<NotReady> {
+    pub fn reasons(&self, status: &ReplicaStatus, view: &View, has_share: bool) -> Vec<NotReady> {
         let mut reasons = Vec::new();
         if self.drain.is_stopping() {
             reasons.push(NotReady::Stopping);
@@ -128,7 +128,7 @@ impl Readiness {
                 reasons.push(NotReady::Joining("the cluster has not accepted this node yet".to_owned()));
             }
             Role::Leader | Role::Follower | Role::Candidate | Role::Learner => {
-                reasons.extend(self.cut_off(status).filter(|_| !has_place));
+                reasons.extend(self.cut_off(status).filter(|_| !has_share));
             }
         }
         if !status.store.healthy {

@@ -8,15 +8,17 @@ mod handlers;
 mod health;
 mod measure;
 mod quota_report;
+mod reload;
 mod routes;
 mod socket;
 mod state;
 mod token;
 mod tools;
 
-pub use context::{Admin, Reload};
+pub use context::Admin;
 pub(crate) use health::is_draining;
 pub use health::{NotReady, Readiness};
+pub use reload::{ReloadError, ReloadHandle, ReloadMode, ReloadRequest};
 pub use routes::AdminRoutes;
 pub use socket::{for_owner, open_socket, socket_path};
 pub use state::NodeState;

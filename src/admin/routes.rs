@@ -41,6 +41,7 @@ impl Admin {
             .route("/cluster/budget", get(budget::show).post(budget::set))
             .route("/cluster/limits", get(limits::show).post(limits::unblock))
             .route("/cluster/upstreams", get(upstreams::show))
+            .route("/cluster/tools", get(upstreams::tools))
             .route("/cluster/reload", post(upstreams::reload))
             .route("/cluster/drain", post(nodes::drain))
             .route("/cluster/transfer", post(nodes::transfer))

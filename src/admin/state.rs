@@ -180,7 +180,9 @@ impl NodeState {
             health: own.health,
             leader: leader(&replica),
             nodes: NodeCounts { ready, total: members.len() },
-            upstreams: upstreams.map(|one| nodes.complete(Upstream { cause: None, ..one })).collect(),
+            upstreams: upstreams
+                .map(|one| nodes.complete(Upstream { cause: None, warnings: Vec::new(), ..one }))
+                .collect(),
             problems: self.problems(&replica),
             warnings: files_warning(&nodes, &connections).into_iter().chain((self.differences)()).collect(),
             connections,

@@ -9,4 +9,4 @@ mod rate;
 
 pub use budgets::SharedBudget;
 pub use gate::{Gate, Slot, Turn, Use};
-pub use rate::{AcceptRate, ClientRates, TooFast, TurnedAway};
+pub use rate::{AcceptRate, ClientRates, CurrentRates, TooFast, TurnedAway};

@@ -1,8 +1,8 @@
 //! Addresses that were refused for sending too much. Those that go on are blocked for a while: their new
 //! connections get no response.
 //!
-//! Behind a proxy that is not named in `http.trusted_proxies` all clients have one address, so an address
-//! that forwards requests for others is never blocked.
+//! Behind a proxy that is not named in `http.trusted_proxies` all clients have one address. Any client can
+//! claim to be such a proxy, so it gets a warning in the log and is blocked like any other address.
 
 use std::collections::HashMap;
 use std::net::IpAddr;
@@ -37,7 +37,7 @@ pub(super) struct Offenders {
     last_end_ms: AtomicU64,
 }
 
-#[derive(Default)]
+#[derive(Clone, Default)]
 struct Offender {
     refused: u64,
     seen_ms: u64,
@@ -45,8 +45,6 @@ struct Offender {
     since_ms: u64,
     recent: u32,
     blocked_until_ms: u64,
-    /// It forwards the requests of other clients.
-    is_proxy: bool,
 }
 
 impl Offenders {
@@ -90,7 +88,7 @@ impl Offenders {
             }
             offender.recent += 1;
             let is_too_much = self.block_after > 0 && offender.recent >= self.block_after;
-            if is_too_much && !offender.is_proxy && now_ms >= offender.blocked_until_ms {
+            if is_too_much && now_ms >= offender.blocked_until_ms {
                 offender.blocked_until_ms = now_ms + self.block_ms;
                 self.last_end_ms.fetch_max(offender.blocked_until_ms, Ordering::Relaxed);
                 tracing::debug!(%address, seconds = self.block_ms / 1000, "blocking an address");
@@ -98,18 +96,10 @@ impl Offenders {
         });
     }
 
-    /// Notes that `address` forwards requests of others although it is no trusted proxy.
-    pub(super) fn forwards(&self, address: IpAddr) {
-        self.with(address, |offender, _| {
-            if !std::mem::replace(&mut offender.is_proxy, true) {
-                offender.blocked_until_ms = 0;
-                tracing::warn!(
-                    %address,
-                    "requests arrive through a proxy that is not in http.trusted_proxies: all of its clients \
-                     count as one"
-                );
-            }
-        });
+    /// Goes on with what `before` knows.
+    pub(super) fn inherit(&self, before: &Offenders) {
+        self.known.lock().clone_from(&before.known.lock());
+        self.last_end_ms.store(before.last_end_ms.load(Ordering::Relaxed), Ordering::Relaxed);
     }
 
     /// Whether new connections of `address` get no response.
@@ -172,15 +162,6 @@ mod tests {
         assert_eq!(refused.collect::<Vec<_>>(), [("10.0.0.1", 3), ("10.0.0.2", 1)]);
         assert!(offenders.unblock(bad) && !offenders.is_blocked(bad));
         assert!(!offenders.unblock(bad), "it is not blocked");
-    }
-
-    #[test]
-    fn a_proxy_is_never_blocked() {
-        let (offenders, proxy) = (offenders(1), [10, 0, 0, 1].into());
-        offenders.refused(proxy);
-        offenders.forwards(proxy);
-        offenders.refused(proxy);
-        assert!(!offenders.is_blocked(proxy));
     }
 
     #[test]

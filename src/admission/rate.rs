@@ -1,12 +1,12 @@
 //! Rates of single clients: how many connections, messages, tool calls and subscriptions each may begin per
 //! second.
 //!
-//! The library `governor` keeps them; no other file names it. A client is its user, or without credentials
-//! its address.
+//! The library `governor` keeps them; no other file names it. A client is its [`ClientKey`].
 
 use std::net::IpAddr;
 use std::num::NonZeroU32;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use governor::clock::{Clock as _, DefaultClock};
@@ -19,37 +19,32 @@ use ipnet::IpNet;
 use super::offenders::Offenders;
 use crate::api::LimitsReport;
 use crate::auth::client_address::{TrustedProxies, address_block};
+use crate::auth::{Client, ClientKey};
 use crate::config::{ServiceConfig, network, tool_rate};
-use crate::mcp::{ANONYMOUS, Message, Method};
+use crate::mcp::{Method, NamePattern, ResolvedName};
+use crate::util::clock;
 
 /// Clients that each limit remembers. Further ones share one bucket, so they are neither all refused nor all
 /// let through.
 const CLIENTS_MAX: usize = 200_000;
-/// Interval at which clients are forgotten that have been quiet for long enough.
-const CLEAN_EVERY: Duration = Duration::from_secs(1);
+/// Shortest time between two warnings about proxies, in milliseconds: any client can cause one.
+const WARN_INTERVAL_MS: u64 = 600_000;
 /// Subscriptions at once: a client that returns subscribes to all its resources.
 const SUBSCRIPTIONS_AT_ONCE: u32 = 1_000;
 /// Connections at once: the agents of one host return together.
 const CONNECTIONS_AT_ONCE: u32 = 200;
 
-/// Sender of messages, as far as rates are concerned.
-#[derive(Clone, PartialEq, Eq, Hash)]
-enum Client {
-    User(Arc<str>),
-    Address(IpAddr),
-}
-
 /// Buckets by client.
 #[derive(Default)]
 struct Buckets {
-    known: DashMapStateStore<Client>,
+    known: DashMapStateStore<ClientKey>,
     others: InMemoryState,
 }
 
 impl StateStore for Buckets {
-    type Key = Client;
+    type Key = ClientKey;
 
-    fn measure_and_replace<T, F, E>(&self, client: &Client, decide: F) -> Result<T, E>
+    fn measure_and_replace<T, F, E>(&self, client: &ClientKey, decide: F) -> Result<T, E>
     where
         F: Fn(Option<Nanos>) -> Result<(T, Nanos), E>,
     {
@@ -64,7 +59,7 @@ impl StateStore for Buckets {
     }
 }
 
-impl ShrinkableKeyedStateStore<Client> for Buckets {
+impl ShrinkableKeyedStateStore<ClientKey> for Buckets {
     fn retain_recent(&self, drop_below: Nanos) {
         self.known.retain_recent(drop_below);
     }
@@ -86,7 +81,7 @@ impl ShrinkableKeyedStateStore<Client> for Buckets {
 struct Limit {
     /// Key of the configuration.
     key: &'static str,
-    buckets: RateLimiter<Client, Buckets, DefaultClock>,
+    buckets: RateLimiter<ClientKey, Buckets, DefaultClock>,
 }
 
 impl Limit {
@@ -96,7 +91,7 @@ impl Limit {
         Limit { key, buckets: RateLimiter::new(quota, Buckets::default(), DefaultClock::default()) }
     }
 
-    fn check(&self, client: &Client) -> Result<(), TooFast> {
+    fn check(&self, client: &ClientKey) -> Result<(), TooFast> {
         self.buckets.check_key(client).map_err(|not_until| {
             let wait = not_until.wait_time_from(self.buckets.clock().now());
             TooFast { key: self.key, retry_after_ms: u64::try_from(wait.as_millis()).unwrap_or(u64::MAX) + 1 }
@@ -141,6 +136,25 @@ impl AcceptRate {
     }
 }
 
+/// The rates that are in force now, for code that outlives a reload. The default has none.
+#[derive(Clone, Default)]
+pub struct CurrentRates(Option<Arc<ReadRates>>);
+
+type ReadRates = dyn Fn() -> Option<Arc<ClientRates>> + Send + Sync;
+
+impl CurrentRates {
+    /// Those that `read` returns.
+    pub fn new(read: impl Fn() -> Option<Arc<ClientRates>> + Send + Sync + 'static) -> CurrentRates {
+        CurrentRates(Some(Arc::new(read)))
+    }
+
+    /// `None` while they are turned off.
+    #[must_use]
+    pub fn get(&self) -> Option<Arc<ClientRates>> {
+        self.0.as_ref()?()
+    }
+}
+
 /// Limits of section `limits` that count by the second.
 pub struct ClientRates {
     exempt: Vec<IpNet>,
@@ -150,8 +164,10 @@ pub struct ClientRates {
     messages: Limit,
     tool_calls: Limit,
     subscriptions: Limit,
-    /// Limits of single tools; with `true` of all whose names begin so.
-    tools: Vec<(String, bool, Limit)>,
+    /// Limits of single tools.
+    tools: Vec<(NamePattern, Limit)>,
+    /// Earliest time of the next warning about a proxy, in milliseconds.
+    warns_at_ms: AtomicU64,
 }
 
 impl ClientRates {
@@ -181,8 +197,14 @@ impl ClientRates {
                 least(limits.subscriptions_per_second),
                 least(limits.subscriptions_per_second.max(SUBSCRIPTIONS_AT_ONCE)),
             ),
-            tools: tools.map(|(name, is_start, n)| (name, is_start, rate("limits.tools", n))).collect(),
+            tools: tools.map(|(name, n)| (NamePattern::new(name), rate("limits.tools", n))).collect(),
+            warns_at_ms: AtomicU64::new(0),
         })
+    }
+
+    /// Keeps the addresses blocked that `before` has blocked.
+    pub fn inherit(&self, before: &ClientRates) {
+        self.offenders.inherit(&before.offenders);
     }
 
     fn is_exempt(&self, address: IpAddr) -> bool {
@@ -202,16 +224,23 @@ impl ClientRates {
         if self.offenders.is_blocked(address) {
             return Err(TurnedAway::Blocked);
         }
-        self.connections.check(&Client::Address(address)).map_err(|_| {
+        self.connections.check(&ClientKey::Address(address)).map_err(|_| {
             self.offenders.refused(address);
             TurnedAway::TooFast
         })
     }
 
-    /// Notes that a connection from `address` carries requests of other clients, though it is no trusted
-    /// proxy.
-    pub fn forwards(&self, address: IpAddr) {
-        self.offenders.forwards(address_block(address.to_canonical()));
+    /// Logs that `address` claims to forward requests of other clients, though it is no trusted proxy.
+    pub fn warn_of_proxy(&self, address: IpAddr) {
+        let now_ms = clock::monotonic_ms();
+        let next = |at_ms| (now_ms >= at_ms).then_some(now_ms + WARN_INTERVAL_MS);
+        if self.warns_at_ms.fetch_update(Ordering::Relaxed, Ordering::Relaxed, next).is_ok() {
+            tracing::warn!(
+                %address,
+                "requests arrive through a proxy that is not in http.trusted_proxies: all of its clients \
+                 count as one, and are blocked together"
+            );
+        }
     }
 
     /// Addresses that are blocked, and those that were refused most.
@@ -226,51 +255,53 @@ impl ClientRates {
         self.offenders.unblock(address_block(address.to_canonical()))
     }
 
-    /// Counts a message of a client. Responses to server requests are free.
+    /// Counts a message of a client, before it is read.
     ///
     /// # Errors
     /// The limit that it exceeds.
-    pub fn check(&self, user: &Arc<str>, address: IpAddr, message: &Message) -> Result<(), TooFast> {
-        if self.is_exempt(address) || matches!(message, Message::Response(_)) {
-            return Ok(());
-        }
-        self.count(user, address, message).inspect_err(|_| self.offenders.refused(address_block(address)))
+    pub fn count_message(&self, client: &Client) -> Result<(), TooFast> {
+        if self.is_exempt(client.address) { Ok(()) } else { self.messages.check(&client.key()) }
     }
 
-    fn count(&self, user: &Arc<str>, address: IpAddr, message: &Message) -> Result<(), TooFast> {
-        let client = match &**user {
-            ANONYMOUS => Client::Address(address_block(address)),
-            _ => Client::User(user.clone()),
-        };
-        self.messages.check(&client)?;
-        let Message::Request(request) = message else { return Ok(()) };
-        match request.method {
+    /// Counts a request against the limits of its kind. `tool` is what a call was resolved to, with the name
+    /// that clients see.
+    ///
+    /// # Errors
+    /// The limit that it exceeds.
+    pub fn count_request(
+        &self,
+        client: &Client,
+        method: &Method,
+        tool: Option<(ResolvedName<'_>, &str)>,
+    ) -> Result<(), TooFast> {
+        if self.is_exempt(client.address) {
+            return Ok(());
+        }
+        match method {
             Method::ToolsCall => {
-                self.tool_calls.check(&client)?;
-                if self.tools.is_empty() {
-                    return Ok(());
-                }
-                let name = request.params.text("name").unwrap_or_default();
-                let of_tool = self.tools.iter().filter(|(start, is_start, _)| {
-                    if *is_start { name.starts_with(start) } else { name == *start }
-                });
-                of_tool.map(|(.., limit)| limit).try_for_each(|limit| limit.check(&client))
+                let key = client.key();
+                self.tool_calls.check(&key)?;
+                let Some((name, exposed)) = tool else { return Ok(()) };
+                let mut limits =
+                    self.tools.iter().filter(|(tools, _)| tools.matches(name) || tools.matches_text(exposed));
+                limits.try_for_each(|(_, limit)| limit.check(&key))
             }
-            Method::ResourcesSubscribe | Method::Listen => self.subscriptions.check(&client),
+            Method::ResourcesSubscribe | Method::Listen => self.subscriptions.check(&client.key()),
             _ => Ok(()),
         }
     }
 
-    /// Forgets clients whose buckets are full again. Never ends.
-    pub async fn clean(&self) {
-        loop {
-            tokio::time::sleep(CLEAN_EVERY).await;
-            let of_tools = self.tools.iter().map(|(.., limit)| limit);
-            let all = [&self.connections, &self.messages, &self.tool_calls, &self.subscriptions];
-            for limit in all.into_iter().chain(of_tools) {
-                limit.buckets.retain_recent();
-                limit.buckets.shrink_to_fit();
-            }
+    /// Counts a refusal for a rate against the address of `client`, which is blocked after too many.
+    pub fn refused(&self, client: &Client) {
+        self.offenders.refused(address_block(client.address));
+    }
+
+    /// Forgets clients whose buckets are full again.
+    pub fn clean(&self) {
+        let all = [&self.connections, &self.messages, &self.tool_calls, &self.subscriptions];
+        for limit in all.into_iter().chain(self.tools.iter().map(|(_, limit)| limit)) {
+            limit.buckets.retain_recent();
+            limit.buckets.shrink_to_fit();
         }
     }
 }
@@ -278,7 +309,7 @@ impl ClientRates {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::mcp::parse;
+    use crate::mcp::ListKind;
     use crate::util::clock::monotonic_ms;
 
     fn rates(change: impl FnOnce(&mut ServiceConfig)) -> ClientRates {
@@ -288,15 +319,15 @@ mod tests {
         ClientRates::new(&config).unwrap()
     }
 
-    fn call(tool: &str) -> Message {
-        let params = format!(r#"{{"name":"{tool}","arguments":{{}}}}"#);
-        let text = format!(r#"{{"jsonrpc":"2.0","id":1,"method":"tools/call","params":{params}}}"#);
-        parse(text.to_owned()).unwrap()
+    const ANONYMOUS: &str = "anonymous";
+
+    fn client(user: &str, address: &str) -> Client {
+        Client { principal: user.into(), address: address.parse().unwrap() }
     }
 
-    fn let_through(rates: &ClientRates, user: &str, address: &str, message: &Message) -> usize {
-        let (user, address) = (Arc::from(user), address.parse().unwrap());
-        (0..300).filter(|_| rates.check(&user, address, message).is_ok()).count()
+    fn let_through(rates: &ClientRates, user: &str, address: &str) -> usize {
+        let client = client(user, address);
+        (0..300).filter(|_| rates.count_message(&client).is_ok()).count()
     }
 
     /// Most messages that a rate of `per_second` has earned since `start_ms`. The limiter reads the real
@@ -307,45 +338,47 @@ mod tests {
 
     #[test]
     fn each_client_has_its_own_rate_and_loopback_none() {
-        let ping = parse(r#"{"jsonrpc":"2.0","id":1,"method":"ping"}"#).unwrap();
         let (rates, start_ms) = (rates(|_| {}), monotonic_ms());
         for (user, address) in [(ANONYMOUS, "10.0.0.1"), (ANONYMOUS, "10.0.0.2"), ("ada", "10.0.0.1")] {
-            let passed = let_through(&rates, user, address, &ping);
+            let passed = let_through(&rates, user, address);
             assert!((200..=200 + earned(start_ms, 100)).contains(&passed), "{user} at {address}: {passed}");
         }
-        let passed = let_through(&rates, "ada", "10.0.0.3", &ping);
+        let passed = let_through(&rates, "ada", "10.0.0.3");
         assert!(passed <= earned(start_ms, 100), "a user is one client anywhere: {passed}");
-        let (ada, address) = (Arc::from("ada"), "10.0.0.1".parse().unwrap());
-        let refused = (0..10_000).find_map(|_| rates.check(&ada, address, &ping).err()).unwrap();
+        let ada = client("ada", "10.0.0.1");
+        let refused = (0..10_000).find_map(|_| rates.count_message(&ada).err()).unwrap();
         assert!(refused.key == "limits.messages_per_second" && refused.retry_after_ms <= 11, "{refused:?}");
         assert!(ClientRates::new(&ServiceConfig::default()).is_none(), "they are off by default");
         let mut config = ServiceConfig::default();
         config.limits.enabled = true;
         let default = ClientRates::new(&config).unwrap();
         for local in ["127.0.0.1", "127.9.9.9", "::1"] {
-            assert_eq!(let_through(&default, ANONYMOUS, local, &ping), 300);
+            assert_eq!(let_through(&default, ANONYMOUS, local), 300);
         }
     }
 
     #[test]
-    fn tools_have_rates_by_name_or_by_the_start_of_their_names() {
+    fn tools_have_rates_by_either_form_of_their_names() {
         let rates = rates(|config| config.limits.tools = vec!["search=1".into(), "github__*=2".into()]);
         // A client each, because they share the rate of all tools.
-        for (address, tool, per_second) in
-            [("10.0.0.1", "search", 1), ("10.0.0.2", "github__list", 2), ("10.0.0.3", "searches", 50)]
-        {
+        for (address, upstream, name, per_second) in [
+            ("10.0.0.1", "a", "search", 1),
+            ("10.0.0.2", "github", "list", 2),
+            ("10.0.0.3", "a", "searches", 50),
+        ] {
             let (start_ms, burst) = (monotonic_ms(), usize::try_from(2 * per_second).unwrap());
-            let passed = let_through(&rates, ANONYMOUS, address, &call(tool));
-            assert!((burst..=burst + earned(start_ms, per_second)).contains(&passed), "{tool}: {passed}");
+            let tool = Some((ResolvedName { kind: ListKind::Tools, upstream, prefix: None, name }, name));
+            let call = || rates.count_request(&client(ANONYMOUS, address), &Method::ToolsCall, tool);
+            let passed = (0..300).filter(|_| call().is_ok()).count();
+            assert!((burst..=burst + earned(start_ms, per_second)).contains(&passed), "{name}: {passed}");
         }
     }
 
     #[test]
     fn a_million_addresses_take_bounded_memory_and_are_forgotten() {
-        let (rates, ping) = (rates(|_| {}), parse(r#"{"jsonrpc":"2.0","id":1,"method":"ping"}"#).unwrap());
-        let user = Arc::from(ANONYMOUS);
-        let passed =
-            (0..1_000_000_u32).filter(|n| rates.check(&user, IpAddr::from(n.to_be_bytes()), &ping).is_ok());
+        let rates = rates(|_| {});
+        let passed = (0..1_000_000_u32)
+            .filter(|n| rates.count_message(&Client::identify(n.to_be_bytes().into())).is_ok());
         let passed = passed.count();
         assert!((CLIENTS_MAX..CLIENTS_MAX * 2).contains(&passed), "{passed}");
         assert_eq!(rates.messages.buckets.len(), CLIENTS_MAX);

@@ -33,4 +33,4 @@ pub use requests::{
 };
 pub use states::{Health, MemberRole, State};
 pub use status::{ClusterSummary, NodeCounts, NodeSummary, Status};
-pub use upstreams::{HealthState, Upstream, UpstreamCounts};
+pub use upstreams::{HealthState, Tool, Upstream, UpstreamCounts};

@@ -81,24 +81,34 @@ pub struct Reload {
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct Reloaded {
+    /// Nothing was applied; the other members say what a reload would do.
+    pub dry_run: bool,
     /// Upstreams that were started.
     pub added: Vec<String>,
     /// Upstreams that end when their running requests are over.
     pub removed: Vec<String>,
-    /// Upstreams that were started again with other settings.
+    /// Upstreams with other settings or other secrets.
     pub changed: Vec<String>,
+    /// Keys with a new value that is in use now.
+    pub applied: Vec<String>,
     /// Keys with a new value that the node uses only after a restart.
     pub needs_restart: Vec<String>,
 }
 
 impl fmt::Display for Reloaded {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        if self.dry_run {
+            f.write_str("dry run, nothing was applied: ")?;
+        }
         let parts = [("new", &self.added), ("removed", &self.removed), ("changed", &self.changed)];
         let parts = parts.iter().filter(|(_, names)| !names.is_empty());
         let parts: Vec<String> = parts.map(|(what, names)| format!("{what}: {}", names.join(", "))).collect();
         match parts.as_slice() {
             [] => write!(f, "no upstream has changed")?,
             parts => write!(f, "upstreams {}", parts.join("; "))?,
+        }
+        if !self.applied.is_empty() {
+            write!(f, ". New values for: {}", self.applied.join(", "))?;
         }
         match self.needs_restart.as_slice() {
             [] => Ok(()),

@@ -53,7 +53,10 @@ pub struct Upstream {
     /// Features that do not work for clients of another era, by that era.
     #[serde(skip_serializing_if = "BTreeMap::is_empty")]
     pub missing: BTreeMap<String, Vec<String>>,
-    /// Its tools.
+    /// Entries of `allow` and `deny` that match nothing. Only operators get them.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub warnings: Vec<String>,
+    /// Its tools that are not hidden.
     pub tools: usize,
     /// Requests in flight now.
     pub in_flight: usize,
@@ -64,6 +67,20 @@ pub struct Upstream {
     /// Metrics of all nodes together.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub cluster: Option<InCluster>,
+}
+
+/// One entry of `GET /cluster/tools`.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct Tool {
+    /// The name that clients see, or would see.
+    pub name: String,
+    /// Name of its upstream.
+    pub upstream: String,
+    /// The name that the upstream gives it.
+    pub upstream_name: String,
+    /// Why clients can neither see nor call it; `null` if they can.
+    pub hidden_because: Option<String>,
 }
 
 /// Counts of one upstream.

@@ -75,7 +75,10 @@ pub(super) enum Command {
     /// List or test the MCP servers behind a node
     #[command(subcommand)]
     Upstream(UpstreamCommand),
-    /// Make running nodes read their configuration again. Only upstreams change without a restart
+    /// List the tools of the upstreams
+    #[command(subcommand)]
+    Tools(ToolsCommand),
+    /// Make running nodes apply new upstreams, secret files, rate limits and the log level
     #[command(after_help = "Example: erlmcp-node reload\n\
         Without --url it reloads every node of this machine that runs. SIGHUP does the same for one node.\n\
         A configuration with an error changes nothing.")]
@@ -356,6 +359,13 @@ pub(super) enum UpstreamCommand {
     #[command(after_help = "Example: erlmcp-node upstream test time\n\
         Exit codes: 0 it works; 1 it does not. It ends within 10 s for each upstream.")]
     Test(TestUpstreamArgs),
+}
+
+#[derive(Subcommand, Debug)]
+pub(super) enum ToolsCommand {
+    /// List each tool with its upstream, and whether it is hidden from clients and why
+    #[command(after_help = "Example: erlmcp-node tools list --json")]
+    List(AdminArgs),
 }
 
 #[derive(Args, Debug)]

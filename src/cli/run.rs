@@ -5,7 +5,9 @@ use std::process::ExitCode;
 
 use clap::{CommandFactory as _, Parser as _};
 
-use super::args::{BudgetCommand, Cli, Command, ConfigCommand, LimitsCommand, QuotaCommand, UpstreamCommand};
+use super::args::{
+    BudgetCommand, Cli, Command, ConfigCommand, LimitsCommand, QuotaCommand, ToolsCommand, UpstreamCommand,
+};
 use super::error::CliError;
 use super::start;
 use super::{admin, budget, doctor, init, limits, paint, quota, show, status, upstreams};
@@ -63,6 +65,7 @@ fn call_node(command: &Command) -> Result<String, CliError> {
             Command::Limits(LimitsCommand::Unblock(args)) => limits::unblock(args).await,
             Command::Healthcheck(args) => status::healthcheck(args).await,
             Command::Upstream(UpstreamCommand::List(args)) => upstreams::list(args).await,
+            Command::Tools(ToolsCommand::List(args)) => upstreams::tools(args).await,
             Command::Upstream(UpstreamCommand::Test(args)) => upstreams::test(args).await,
             other => unreachable!("{other:?} asks no node"),
         }

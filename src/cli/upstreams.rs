@@ -1,4 +1,5 @@
-//! `upstream list` and `upstream test`, and notes on the configured upstreams for `config check`.
+//! `upstream list`, `upstream test` and `tools list`, and notes on the configured upstreams for `config
+//! check`.
 
 use std::fmt::Write as _;
 
@@ -43,12 +44,34 @@ fn draw(all: &[api::Upstream], now_unix_ms: u64, paint: Paint) -> String {
     }
     let mut page = grid.draw(paint);
     for one in all {
+        for warning in &one.warnings {
+            let _ = writeln!(page, "{}", printable(&format!("warning: upstream {}: {warning}", one.name)));
+        }
         for (era, features) in &one.missing {
             let note = format!("{era} clients cannot use the {} of {}", features.join(" and "), one.name);
             let _ = writeln!(page, "{}", printable(&note));
         }
     }
     page
+}
+
+/// `tools list`.
+pub(super) async fn tools(args: &AdminArgs) -> Result<String, CliError> {
+    let candidates = client::for_action(args, None)?;
+    let response = client::operate(&candidates, args.token_file.as_deref(), "/cluster/tools", None).await?;
+    page(response, args.json, |_, all: Vec<api::Tool>| {
+        if all.is_empty() {
+            return "no upstream has listed a tool; see: erlmcp-node upstream list\n".to_string();
+        }
+        let mut grid = Grid::head(&["TOOL", "UPSTREAM", "UPSTREAM NAME", "STATE", "REASON"]);
+        for api::Tool { name, upstream, upstream_name, hidden_because } in all {
+            let state = if hidden_because.is_some() { "hidden" } else { "listed" };
+            let reason = hidden_because.unwrap_or_else(|| "-".to_owned());
+            let cells = [name, upstream, upstream_name, state.to_owned(), reason];
+            grid.row(cells.into_iter().map(|text| (text, Tone::Plain)).collect());
+        }
+        grid.draw(Paint::for_stdout())
+    })
 }
 
 /// Tests upstreams one after the other, and prints each step when it is done.
@@ -72,7 +95,11 @@ pub(super) async fn test(args: &TestUpstreamArgs) -> Result<String, CliError> {
         let mut steps = Vec::new();
         let mut report = |step: CheckStep| {
             if !args.json {
-                let mark = if step.is_ok { "ok    " } else { "FAILED" };
+                let mark = match step.is_ok {
+                    true if step.name == CheckStep::WARNING => "      ",
+                    true => "ok    ",
+                    false => "FAILED",
+                };
                 // A closed pipe is noticed at the end.
                 let _ = print(&format!(
                     "{name:<width$}  {mark}  {:<9} {:>5} ms  {}\n",

@@ -5,4 +5,5 @@ pub(crate) mod drain;
 pub(crate) mod leader_log;
 pub(crate) mod metrics_sync;
 pub mod quota;
+pub(crate) mod reconciler;
 pub(crate) mod relay_routes;

@@ -11,10 +11,12 @@ use tokio_util::task::AbortOnDropHandle;
 use crate::config::Http;
 use crate::mcp::RequestStates;
 use crate::pipeline::Pipeline;
-use crate::relay::{self, Relay, RelayedResponse};
+use crate::relay::{self, Relay};
 
 /// Bytes of a request beside those that the client has sent.
 const REST_BYTES: usize = 4096;
+/// Most bytes that one byte of a header takes in JSON.
+const ESCAPED_BYTES: usize = 6;
 
 /// The calls that wait on this node; a clone is the same.
 #[derive(Clone)]
@@ -40,14 +42,16 @@ impl WaitingCalls {
     /// `routes` with the one on which responses to them arrive. They are served on the runtime of this call,
     /// away from the threads of Raft.
     pub(crate) fn routes(&self, routes: PeerRoutes, http: &Http) -> PeerRoutes {
-        let (state, bytes_max) =
-            ((self.pipeline.clone(), Handle::current()), http.body_bytes_max + REST_BYTES);
+        let (state, bytes_max) = (
+            (self.pipeline.clone(), Handle::current()),
+            http.body_bytes_max + ESCAPED_BYTES * http.header_bytes_max + REST_BYTES,
+        );
         routes.post(relay::PATH, bytes_max, &state, |(pipeline, data), request| async move {
-            let lost = || RelayedResponse { messages: Vec::new(), outcome: Err(RequestStates::refusal()) };
-            let Some(pipeline) = pipeline.get().cloned() else { return Ok(to_body(&lost())) };
+            // Without a response the call is lost.
+            let Some(pipeline) = pipeline.get().cloned() else { return Ok(to_body(&None::<()>)) };
             // Given up if the other node gives up.
-            let serving = AbortOnDropHandle::new(data.spawn(pipeline.respond_to_relayed(request.read()?)));
-            Ok(to_body(&serving.await.unwrap_or_else(|_| lost())))
+            let serving = AbortOnDropHandle::new(data.spawn(pipeline.receive_forwarded(request.read()?)));
+            Ok(to_body(&serving.await.ok().flatten()))
         })
     }
 

@@ -101,13 +101,15 @@ section! {
     enabled: bool = false, Kind::Bool;
     /// New connections of one address per second, and 200 at once. Trusted proxies have no such limit.
     connections_per_second_per_address: u32 = 100, 1..=1_000_000, "connections";
-    /// Messages of one client per second, and twice as many at once.
+    /// Messages of one client per second, and twice as many at once. Invalid ones count too. The cancellation
+    /// of a call in flight and the response to an open server request always pass.
     messages_per_second: u32 = 100, 1..=1_000_000, "messages";
     /// Tool calls of one client per second, and twice as many at once.
     tool_calls_per_second: u32 = 50, 1..=1_000_000, "calls";
     /// Subscriptions of one client per second, and 1,000 at once.
     subscriptions_per_second: u32 = 20, 1..=1_000_000, "subscriptions";
-    /// Calls of single tools by one client per second, for example "search=2" or "github__*=5".
+    /// Calls of single tools by one client per second, for example "search=2" or "github__*=5". A name
+    /// counts with and without its prefix, whichever the client uses, and * stands for any text.
     tools: Vec<String> = [], Kind::Texts;
     /// Refusals within a minute after which an address is blocked: its new connections get no response for
     /// block_s. 0 turns blocking off.
@@ -150,14 +152,12 @@ section! {
     close_per_second: u32 = 500, 1..=1_000_000, "connections";
 }
 
-/// An entry of `limits.tools`: the name of a tool, whether it is only the start of names, and calls per
-/// second.
+/// An entry of `limits.tools`: the pattern for names of tools, and calls per second.
 #[must_use]
-pub fn tool_rate(text: &str) -> Option<(String, bool, u32)> {
+pub fn tool_rate(text: &str) -> Option<(&str, u32)> {
     let (name, rate) = text.rsplit_once('=')?;
     let rate = rate.trim().parse().ok().filter(|rate| *rate > 0)?;
-    let (name, is_start) = name.trim().strip_suffix('*').map_or((name.trim(), false), |start| (start, true));
-    (!name.contains('*') && (is_start || !name.is_empty())).then(|| (name.to_owned(), is_start, rate))
+    Some((name.trim(), rate)).filter(|(name, _)| !name.is_empty())
 }
 
 /// Time after which a write that makes no progress closes its connection.

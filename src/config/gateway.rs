@@ -75,9 +75,10 @@ section! {
     start_timeout_s: u64 = 300, 1..=86_400, "seconds";
     /// A program that was not used for this time is stopped. The next request starts it again.
     idle_s: u64 = 600, 1..=604_800, "seconds";
-    /// If given, only tools with these names are offered. A * at the end matches any rest.
+    /// If given, clients can see and use only the tools, prompts and resources with these names or URIs. A
+    /// name counts with and without its prefix, and * stands for any text.
     allow: Vec<String> = [], Kind::Texts;
-    /// Tools with these names are not offered, even if they are allowed above.
+    /// Tools, prompts and resources with these names or URIs are hidden, even if they are allowed above.
     deny: Vec<String> = [], Kind::Texts;
     /// "shared": one process for all clients. "session": one process for each session.
     instances: Instances = "shared", Kind::OneOf(&["shared", "session"]);

@@ -8,18 +8,16 @@ use serde_json::{Value, json};
 use tokio_util::sync::CancellationToken;
 
 use super::{Era, LogLevel, Method, RawJson, RawObject, RpcError, ServerRequests, Version};
-
-/// The principal of clients without credentials; many people share it.
-pub const ANONYMOUS: &str = "anonymous";
+use crate::auth::{ClientKey, Principal};
 
 /// The sender of one request.
 #[derive(Clone)]
 pub struct Caller {
     /// Revision that the request is served under.
     pub version: Version,
-    /// Name from credentials; `anonymous` without.
-    pub principal: Arc<str>,
-    /// Address by which the use of this client is counted: its own, or the first one of its IPv6 /64.
+    /// Who the client is.
+    pub principal: Principal,
+    /// Its address.
     pub address: IpAddr,
     /// Server requests that the client takes.
     pub capabilities: Arc<ClientCapabilities>,
@@ -36,6 +34,12 @@ impl Caller {
     #[must_use]
     pub fn era(&self) -> Era {
         self.version.era()
+    }
+
+    /// The key by which the use of this client is counted.
+    #[must_use]
+    pub fn key(&self) -> ClientKey {
+        ClientKey::of(&self.principal, self.address)
     }
 
     /// A copy that does not keep the request's message in memory.

@@ -68,6 +68,24 @@ impl Item {
 }
 
 impl ListKind {
+    /// The member of a request that names an entry.
+    #[must_use]
+    pub fn request_member(self) -> &'static str {
+        match self {
+            ListKind::Tools | ListKind::Prompts => "name",
+            ListKind::Resources | ListKind::Templates => "uri",
+        }
+    }
+
+    /// Text between the prefix of an upstream and its own name.
+    #[must_use]
+    pub fn separator(self) -> &'static str {
+        match self {
+            ListKind::Tools | ListKind::Prompts => "__",
+            ListKind::Resources | ListKind::Templates => "+",
+        }
+    }
+
     /// Every list, in the order of catalogs.
     pub const ALL: [ListKind; 4] =
         [ListKind::Tools, ListKind::Prompts, ListKind::Resources, ListKind::Templates];

@@ -1,5 +1,6 @@
 //! One JSON-RPC message: the envelope is read, the rest stays raw.
 
+use std::borrow::Cow;
 use std::hash::{DefaultHasher, Hash as _, Hasher as _};
 
 use bytes::{Buf as _, Bytes};
@@ -7,6 +8,7 @@ use bytestring::ByteString;
 
 use super::raw_json::{BorrowedObject, text_of};
 use super::scan::{DEPTH_MAX, MemberRanges, scan};
+use super::spelling::{ENVELOPE, check_params};
 use super::{Id, Meta, Method, RawJson, RawObject, RpcError};
 
 /// Members of a request's params that may be absent.
@@ -15,7 +17,6 @@ const OPTIONAL: [&str; 7] =
 
 /// A message in either direction.
 #[derive(Debug)]
-#[expect(clippy::large_enum_variant, reason = "most messages are requests, and a box is an allocation")]
 pub enum Message {
     /// Expects a response.
     Request(Request),
@@ -47,8 +48,6 @@ pub struct Request {
     pub params: RawObject,
     /// Content of `params._meta`.
     pub meta: Meta,
-    /// `Mcp-Param-*` headers as received (name without the prefix, value), to be forwarded to an upstream.
-    pub param_headers: Vec<(String, String)>,
 }
 
 impl Request {
@@ -107,7 +106,19 @@ pub struct Response {
 /// # Errors
 /// The error and, where it could still be read, the id for the response.
 pub fn parse(frame: impl Into<Bytes>) -> Result<Message, (Option<Id>, RpcError)> {
-    let text = utf8(frame.into()).map_err(|failure| (None, failure))?;
+    read(frame.into(), false)
+}
+
+/// Reads one message of a client, which must have only one reading for all JSON readers.
+///
+/// # Errors
+/// Those of [`parse`]; -32602 for a second spelling of a member that the node reads or replaces.
+pub fn parse_from_client(frame: Bytes) -> Result<Message, (Option<Id>, RpcError)> {
+    read(frame, true)
+}
+
+fn read(frame: Bytes, is_of_client: bool) -> Result<Message, (Option<Id>, RpcError)> {
+    let text = utf8(frame).map_err(|failure| (None, failure))?;
     let trimmed = text.trim_ascii();
     if trimmed.starts_with('[') {
         return Err((None, RpcError::invalid_request("a batch is not accepted; send one message at a time")));
@@ -128,6 +139,12 @@ pub fn parse(frame: impl Into<Bytes>) -> Result<Message, (Option<Id>, RpcError)>
     let envelope = BorrowedObject::at(whole.get(), &outer)
         .map_err(|error| (None, RpcError::invalid_request(error.to_string())))?;
     let id = || envelope.get("id").and_then(Id::from_json);
+    if is_of_client {
+        let check = |(name, json): &(Cow<'_, str>, &str)| {
+            ENVELOPE.check_member(&|| "the message".to_owned(), name, json)
+        };
+        envelope.0.iter().try_for_each(check).map_err(|failure| (id(), failure))?;
+    }
     let message = match envelope.present("method") {
         _ if envelope.get("jsonrpc").and_then(text_of).as_deref() != Some("2.0") => {
             Err(RpcError::invalid_request("\"jsonrpc\" must be \"2.0\""))
@@ -135,6 +152,12 @@ pub fn parse(frame: impl Into<Bytes>) -> Result<Message, (Option<Id>, RpcError)>
         Some(method) => read_call(&whole, &envelope, method, params.as_ref(), id()),
         None => read_response(&whole, &envelope, result.as_ref(), id()),
     };
+    let checked = match &message {
+        Ok(Message::Request(request)) if is_of_client => check_params(&request.params, Some(&request.meta)),
+        Ok(Message::Notification(notification)) if is_of_client => check_params(&notification.params, None),
+        _ => Ok(()),
+    };
+    checked.map_err(|failure| (id(), failure))?;
     message.map_err(|failure| (id(), failure))
 }
 
@@ -185,7 +208,7 @@ fn read_call(
         (Some(_), Some(id)) => {
             mend_optional(&mut params);
             let meta = Meta::read(&params)?;
-            Ok(Message::Request(Request { id, method, params, meta, param_headers: Vec::new() }))
+            Ok(Message::Request(Request { id, method, params, meta }))
         }
     }
 }

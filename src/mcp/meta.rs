@@ -38,6 +38,8 @@ pub struct Meta {
     pub progress_token: Option<RawJson>,
     /// `traceparent` (W3C Trace Context).
     pub traceparent: Option<String>,
+    /// Whether there are members beside these.
+    pub has_others: bool,
     /// The node's own span of the request, if it is traced.
     pub span: Option<OpenSpan>,
 }
@@ -57,8 +59,9 @@ impl Meta {
         };
         let mut meta = Meta::default();
         let members = value.members().map_err(|error| bad("", error))?;
-        for (name, json) in members.0.iter().filter(|(_, json)| *json != "null") {
+        for (name, json) in &members.0 {
             match (name.strip_prefix(META_PREFIX), &**name) {
+                _ if *json == "null" => meta.has_others = true,
                 (Some("protocolVersion"), _) => {
                     let version = text_of(json).map_or_else(|| serde_json::from_str(json), Ok);
                     meta.protocol_version =
@@ -71,7 +74,7 @@ impl Meta {
                 }
                 (_, "progressToken") => meta.progress_token = Some(value.part(json)),
                 (_, "traceparent") => meta.traceparent = text_of(json).map(Into::into),
-                _ => {}
+                _ => meta.has_others = true,
             }
         }
         Ok(meta)

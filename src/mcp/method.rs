@@ -159,7 +159,6 @@ macro_rules! methods {
         }
 
         /// All names in the table.
-        #[cfg(test)]
         pub const METHOD_NAMES: &[&str] = &[$($name),+];
     };
 }
@@ -243,6 +242,12 @@ impl Method {
     #[must_use]
     pub fn ttl_ms(&self) -> Option<u64> {
         self.row().ttl_ms
+    }
+
+    /// Whether a provider serves it, and not the node alone.
+    #[must_use]
+    pub fn reaches_provider(&self) -> bool {
+        !matches!(self.routing(), Routing::Edge | Routing::List(_))
     }
 
     /// Whether it is a request about a task.

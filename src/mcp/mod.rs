@@ -14,6 +14,7 @@ mod id;
 mod message_tests;
 mod meta;
 mod method;
+mod name_filter;
 mod provider;
 mod raw_json;
 mod raw_object;
@@ -23,22 +24,22 @@ mod responder;
 mod response;
 mod rpc_error;
 mod scan;
+mod spelling;
 mod task;
 
-pub use caller::{ANONYMOUS, Caller, ClientCapabilities, SessionPort};
+pub use caller::{Caller, ClientCapabilities, SessionPort};
 pub use catalog::{Catalog, Item, List, ListKind, ServerCapabilities};
 pub use encode::{
     encode_call, encode_error, encode_error_without_id, encode_modern_result, encode_notification,
     encode_request, encode_result, encode_result_parts, one_line,
 };
-pub use envelope::{Message, Notification, Request, Response, parse, split_batch};
+pub use envelope::{Message, Notification, Request, Response, parse, parse_from_client, split_batch};
 pub use era::{Era, LEGACY_LATEST, MODERN_LATEST, Version};
-pub use header_param::{HeaderParam, header_params};
+pub use header_param::{HeaderArgument, HeaderParam, header_params};
 pub use id::{ID_BYTES_MAX, Id};
 pub use meta::{LogLevel, META_PREFIX, Meta};
-#[cfg(test)]
-pub use method::METHOD_NAMES;
-pub use method::{Method, NameHeader, Routing};
+pub use method::{METHOD_NAMES, Method, NameHeader, Routing};
+pub use name_filter::{Hidden, NameFilter, NamePattern, ResolvedName};
 pub use provider::{CallResult, Event, Names, Provider, Served, TASKS_EXTENSION, TaskName};
 pub use raw_json::{RawJson, raw};
 pub use raw_object::RawObject;

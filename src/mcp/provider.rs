@@ -6,7 +6,9 @@ use std::sync::Arc;
 
 use tokio::sync::{broadcast, watch};
 
-use super::{Caller, Catalog, Era, Method, Notification, RawJson, RawObject, Request, Responder, RpcError};
+use super::{
+    Caller, Catalog, Era, ListKind, Method, Notification, RawJson, RawObject, Request, Responder, RpcError,
+};
 
 /// `result` of one served request, raw, or the error.
 pub type CallResult = Result<RawJson, RpcError>;
@@ -64,6 +66,17 @@ pub trait Provider: Send + Sync + 'static {
     /// Prefix that its names have for clients; `None` for the node's own.
     fn prefix(&self) -> Option<&str> {
         None
+    }
+
+    /// Whether the operator hides this tool, prompt or resource from clients. A hidden one is not in the
+    /// catalog.
+    fn hides(&self, _: ListKind, _upstream_name: &str) -> bool {
+        false
+    }
+
+    /// Whether `request` can only continue a suspended call.
+    fn resumes(&self, _: &Request) -> bool {
+        false
     }
 
     /// The names for messages that the provider sends by itself. Those in its results are replaced already.

@@ -4,6 +4,7 @@
 //! [detached](RawJson::detached).
 
 use std::borrow::Cow;
+use std::collections::HashSet;
 use std::fmt;
 use std::sync::Arc;
 
@@ -18,6 +19,9 @@ use super::scan::{DEPTH_MAX, MEMBERS_MAX, MemberRange, MemberRanges, scan};
 
 /// Deepest nesting of a value. The node wraps parts of messages in a few levels of its own.
 const VALUE_DEPTH_MAX: usize = 2 * DEPTH_MAX;
+
+/// Most members of an object whose names are compared each with each, which is faster than a set.
+const COMPARED_MAX: usize = 12;
 
 /// Valid JSON text, without white space around it.
 #[derive(Clone)]
@@ -143,12 +147,13 @@ impl<'a> BorrowedObject<'a> {
             return Err(serde_json::Error::custom(format_args!("more than {MEMBERS_MAX} members")));
         }
         let mut members = BorrowedObject(SmallVec::new());
+        let mut seen = (ranges.len() > COMPARED_MAX).then(HashSet::new);
         for MemberRange { name, is_escaped, value } in ranges {
             let name = match is_escaped {
                 true => Cow::Owned(serde_json::from_str(&json[name.clone()])?),
                 false => Cow::Borrowed(&json[name.start + 1..name.end - 1]),
             };
-            if members.get(&name).is_some() {
+            if seen.as_mut().map_or_else(|| members.get(&name).is_some(), |seen| !seen.insert(name.clone())) {
                 return Err(serde_json::Error::custom(format_args!("duplicate key {name:?}")));
             }
             members.0.push((name, &json[value.clone()]));

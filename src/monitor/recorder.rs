@@ -37,12 +37,22 @@ impl Recorder {
         self.metrics.add(Metric::MessagesReceived, 1);
     }
 
+    /// Counts a message that has passed the access rules.
+    pub fn authorized(&self) {
+        self.metrics.add(Metric::MessagesAuthorized, 1);
+    }
+
     /// Counts a request answered after `micros`, with the JSON-RPC code of its error if there was one.
     pub fn responded(&self, method: &Method, micros: u64, error_code: Option<i64>) {
         self.metrics.add(Metric::MessagesSent, 1);
         if let Some(code) = error_code {
             self.metrics.add_to(Metric::RequestsFailed, &error_type(code), 1);
         }
+        self.took(method, micros);
+    }
+
+    /// Counts the time of a request, with or without a response.
+    pub fn took(&self, method: &Method, micros: u64) {
         let durations = self.durations[method.index()].get_or_init(|| {
             let name = if let Method::Other(_) = method { OTHER } else { method.as_str() };
             self.metrics.histogram(Metric::RequestDuration, name)

@@ -24,7 +24,7 @@ use super::Ending;
 use super::activity::{Activity, CloseReason};
 use super::admitted::Admitted;
 use super::open_connections::{Listed, OpenConnections};
-use crate::admission::{AcceptRate, ClientRates, Gate, Slot, TurnedAway};
+use crate::admission::{AcceptRate, CurrentRates, Gate, Slot, TurnedAway};
 use crate::config::ServiceConfig;
 use crate::mcp::refusal::Refusal;
 use crate::monitor::{OpenConnection, Recorder};
@@ -110,7 +110,7 @@ pub struct ListenerOptions {
     /// Counts them.
     pub recorder: Arc<Recorder>,
     /// Limits of single addresses, if they are on.
-    pub rates: Option<Arc<ClientRates>>,
+    pub rates: CurrentRates,
     /// Connections that may be told of their refusal at the same time; more are closed without a word.
     pub refused_max: usize,
     /// When it ends.
@@ -291,7 +291,7 @@ impl Clients {
     }
 
     fn admit<P: Protocol>(self: &Arc<Self>, protocol: &Arc<P>, stream: Stream, remote: SocketAddr) {
-        match self.options.rates.as_ref().map_or(Ok(()), |rates| rates.connect(remote.ip())) {
+        match self.options.rates.get().map_or(Ok(()), |rates| rates.connect(remote.ip())) {
             Ok(()) => {}
             Err(TurnedAway::Blocked) => return self.options.gate.count_refused(Refusal::Blocked),
             Err(TurnedAway::TooFast) => {

@@ -9,7 +9,6 @@ mod error;
 mod launch;
 mod operators;
 mod options;
-mod reload;
 mod run;
 mod stop;
 mod upstreams;

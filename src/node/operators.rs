@@ -8,7 +8,7 @@ use tokio::net::TcpListener;
 use tokio_util::sync::CancellationToken;
 
 use crate::admin::{self, AdminRoutes};
-use crate::admission::Gate;
+use crate::admission::{CurrentRates, Gate};
 use crate::config::ServiceConfig;
 use crate::net::{self, Ending, Listener, ListenerOptions};
 use crate::transport::HttpProtocol;
@@ -31,11 +31,11 @@ pub(super) async fn serve(
     config.drain.timeout_ms = CLOSE_MS;
     let serve = |listener, routes| {
         let ending = Ending::at_once(close.clone());
-        let http = HttpProtocol::new((None, routes), &config, &ending, None);
+        let http = HttpProtocol::new((None, routes), &config, &ending, CurrentRates::default());
         let options = ListenerOptions {
             gate: Gate::alone(CONNECTIONS_MAX),
             recorder: Arc::default(),
-            rates: None,
+            rates: CurrentRates::default(),
             refused_max: CONNECTIONS_MAX as usize,
             ending,
         };

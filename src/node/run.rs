@@ -9,6 +9,7 @@ use erlmcp_raft::{NodeIdentity, Replica};
 use futures_util::FutureExt;
 use parking_lot::Mutex;
 use tokio::runtime::{Builder, Handle, Runtime};
+use tokio::sync::watch;
 use tokio::task::JoinSet;
 use tokio_util::sync::CancellationToken;
 
@@ -16,19 +17,19 @@ use super::Launch;
 use super::bind::{Bound, Ports};
 use super::collector::Telemetry;
 use super::error::NodeError;
-use super::reload::{self, Reloader};
 use super::stop::{self, Hints, Signals};
 use super::{operators, options, upstreams};
-use crate::admin::{Admin, AdminToken, NodeState, Readiness};
+use crate::admin::{Admin, AdminToken, NodeState, Readiness, ReloadHandle, ReloadMode};
 use crate::admission::{Gate, SharedBudget};
 use crate::cluster::config_drift::ConfigDrift;
 use crate::cluster::quota::{GuaranteeFile, ShareKeeper, ShareOptions};
+use crate::cluster::reconciler::{self, Reconciler};
 use crate::cluster::relay_routes::WaitingCalls;
 use crate::cluster::{drain, leader_log, metrics_sync};
 use crate::config::{Config, FilesPlan, ServiceConfig};
 use crate::monitor::{ClusterMetrics, Recorder};
 use crate::net::{Clients, Ending, Listener, ListenerOptions};
-use crate::pipeline::{LISTENERS_MAX, Pipeline, PipelineOptions};
+use crate::pipeline::{LISTENERS_MAX, Pipeline, PipelineOptions, Snapshot};
 use crate::router::{Router, TaskKey};
 use crate::telemetry::Traces;
 use crate::telemetry::metrics::History;
@@ -176,21 +177,28 @@ fn serve(
     tasks: &mut JoinSet<()>,
     ending: &Ending,
     components: Components,
-) -> Arc<Reloader> {
+) -> ReloadHandle {
     let config = &launch.config;
-    let providers = reload::providers(config, &components.source);
+    let providers = reconciler::providers(config, &components.source);
     let (recorder, gate) = (components.source.recorder.clone(), components.source.gate.clone());
     let start_wait = Duration::from_millis(config.sections.gateway.start_wait_ms);
     let router =
         Router::start(providers, start_wait, components.task_key, recorder.metrics().clone(), &ending.drain);
-    let reloader = Arc::new(Reloader {
-        launch: launch.clone(),
+    let (publisher, snapshots) = watch::channel(Snapshot::new(router.routes(), &components.service));
+    let (reloader, requests) = ReloadHandle::channel();
+    let reconciler = Reconciler {
+        load: upstreams::loader(launch, gate.clone()),
+        started: config.settings.clone(),
+        applied: config.settings.clone(),
+        service: components.service.clone(),
         source: components.source.clone(),
         router: router.clone(),
-    });
-    let reloading = reloader.clone();
+        snapshots: publisher,
+    };
+    tasks.spawn(ending.drain.clone().run_until_cancelled_owned(reconciler.run(requests)).map(drop));
     let pipeline = Pipeline::start(PipelineOptions {
         router,
+        snapshots,
         recorder: recorder.clone(),
         server_info: options::server_info(),
         node_id: config.node_id,
@@ -209,7 +217,7 @@ fn serve(
         source: components.source,
         token: components.token,
         host_check: edge.host_check().clone().also_at(config.admin_listen),
-        reload: Box::new(move |is_dry_run| reloading.reload(is_dry_run)),
+        reload: reloader.clone(),
         rates: rates.clone(),
     });
     // Away from the threads of clients.
@@ -233,10 +241,13 @@ fn serve(
 }
 
 /// Reads the configuration again at each SIGHUP.
-async fn at_hangups(mut hints: Hints, reloader: Arc<Reloader>) {
+async fn at_hangups(mut hints: Hints, reloader: ReloadHandle) {
     loop {
         hints.hangup().await;
-        reloader.reload_and_log();
+        match reloader.reload(ReloadMode::Apply).await {
+            Ok(changes) => tracing::info!("read the configuration again: {changes}"),
+            Err(error) => tracing::error!(%error, "the new configuration is invalid; nothing was changed"),
+        }
     }
 }
 

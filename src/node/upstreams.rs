@@ -4,8 +4,11 @@ use std::ffi::OsString;
 use std::os::unix::fs::MetadataExt as _;
 use std::path::Path;
 
+use super::Launch;
 use super::error::NodeError;
+use super::options::files;
 use crate::admission::{Gate, SharedBudget};
+use crate::cluster::reconciler::Load;
 use crate::config::{Config, FilesPlan};
 use crate::mcp::RequestStates;
 use crate::upstream::{UpstreamDeps, UpstreamOptions, Upstreams};
@@ -25,8 +28,18 @@ pub(super) fn start(
     Ok(Upstreams::start(options(config, files, gate), &around)?)
 }
 
+/// Reads the sources of the start again.
+pub(super) fn loader(launch: &Launch, gate: Gate) -> Load {
+    let (node_id, sources, open_files) = (launch.config.node_id, launch.sources.clone(), launch.open_files);
+    Box::new(move || {
+        let config = Config::load(node_id, &sources).map_err(|error| error.to_string())?;
+        let upstreams = options(&config, &files(&config, open_files), &gate);
+        Ok((config, upstreams))
+    })
+}
+
 /// The options of each.
-pub(super) fn options(config: &Config, files: &FilesPlan, gate: &Gate) -> Vec<UpstreamOptions> {
+fn options(config: &Config, files: &FilesPlan, gate: &Gate) -> Vec<UpstreamOptions> {
     let upstreams = config.sections.upstream.iter().cloned();
     let options = upstreams.map(|upstream| UpstreamOptions {
         call_max_ms: config.sections.http.request_max_ms,

@@ -10,6 +10,7 @@ use std::task::Poll;
 use tokio_util::sync::CancellationToken;
 
 use super::EncodedResponse;
+use super::record::Record;
 use crate::mcp::{LogLevel, Outbound, Outbox};
 use crate::session::passes;
 
@@ -30,6 +31,7 @@ pub(super) struct PendingCall {
     frames: Outbox,
     log_level: Option<LogLevel>,
     outcome: Option<EncodedResponse>,
+    record: Option<Record>,
     _held: Option<Box<dyn Any + Send>>,
     _cancel: tokio_util::sync::DropGuard,
 }
@@ -42,7 +44,27 @@ impl PendingCall {
         log_level: Option<LogLevel>,
         cancelled: CancellationToken,
     ) -> PendingCall {
-        PendingCall { work, frames, log_level, outcome: None, _held: None, _cancel: cancelled.drop_guard() }
+        PendingCall {
+            work,
+            frames,
+            log_level,
+            outcome: None,
+            record: None,
+            _held: None,
+            _cancel: cancelled.drop_guard(),
+        }
+    }
+
+    /// Ends `record` with the response of this call.
+    pub(super) fn record_in(&mut self, record: Record) {
+        self.record = Some(record);
+    }
+
+    fn ended(record: &mut Option<Record>, outcome: EncodedResponse) -> EncodedResponse {
+        if let Some(record) = record.take() {
+            record.responded(outcome.error_code);
+        }
+        outcome
     }
 
     /// Keeps a value alive until the call ends.
@@ -61,7 +83,7 @@ impl PendingCall {
                 if self.outcome.is_none()
                     && let Poll::Ready(outcome) = self.work.as_mut().poll(cx)
                 {
-                    self.outcome = Some(outcome);
+                    self.outcome = Some(PendingCall::ended(&mut self.record, outcome));
                 }
                 match pin!(self.frames.recv()).poll(cx) {
                     Poll::Ready(Some(frame)) => Poll::Ready(Some(frame)),
@@ -92,7 +114,7 @@ impl PendingCall {
             std::future::pending().await
         };
         tokio::select! {
-            outcome = &mut self.work => outcome,
+            outcome = &mut self.work => PendingCall::ended(&mut self.record, outcome),
             outcome = swallowing => outcome,
         }
     }

@@ -1,6 +1,7 @@
 //! Facts of the catalog about a request: whether it is offered, and whether it could be sent twice.
 
-use crate::mcp::{Catalog, Era, Method, Request};
+use crate::mcp::{Catalog, Era, ListKind, Method};
+use crate::router::Resolved;
 
 /// Whether clients of `era` may send `method`, according to the protocol and to `catalog`.
 pub(super) fn offered(catalog: &Catalog, era: Era, method: &Method) -> bool {
@@ -13,13 +14,12 @@ pub(super) fn has_flag(catalog: &Catalog, name: &str, flag: &str) -> bool {
     capability.is_some_and(|members| members.get(flag).is_some_and(|value| value.get() == "true"))
 }
 
-/// Whether `request` calls a tool that is declared to be idempotent.
-pub(super) fn may_be_repeated(catalog: &Catalog, request: &Request) -> bool {
-    if request.method != Method::ToolsCall {
+/// Whether `target` is a tool that is declared to be idempotent.
+pub(super) fn may_be_repeated(target: &Resolved) -> bool {
+    let Some((_, exposed)) = target.name().filter(|(name, _)| name.kind == ListKind::Tools) else {
         return false;
-    }
-    let Some(name) = request.params.text("name") else { return false };
-    let tool = catalog.tools.items.iter().find(|tool| *tool.key == *name);
+    };
+    let tool = target.catalog().tools.items.iter().find(|tool| *tool.key == *exposed);
     let tool = tool.and_then(|tool| tool.raw.to_object().ok());
     let hints = tool.and_then(|tool| tool.object("annotations"));
     let says = |hint: &str| hints.as_ref().is_some_and(|hints| matches!(hints.read(hint), Ok(Some(true))));

@@ -16,6 +16,8 @@ use crate::util::clock;
 
 /// Interval of the search for idle sessions: a small part of the shortest idle timeout.
 const SWEEP_INTERVAL: Duration = Duration::from_secs(10);
+/// Interval at which rates forget the clients that have been quiet for long enough.
+const CLEAN_INTERVAL: Duration = Duration::from_secs(1);
 /// Shortest interval between attempts to free memory by ending sessions: perhaps none is idle, and each
 /// search costs time.
 const EVICTION_INTERVAL: Duration = Duration::from_millis(20);
@@ -51,6 +53,7 @@ impl Versions {
 /// Starts the tasks; they end with the pipeline's stop.
 pub(super) fn follow(pipeline: &Arc<Pipeline>) {
     let stop = &pipeline.stop;
+    tokio::spawn(stop.clone().run_until_cancelled_owned(clean_rates(pipeline.clone())));
     tokio::spawn(stop.clone().run_until_cancelled_owned(lists(pipeline.clone())));
     tokio::spawn(stop.clone().run_until_cancelled_owned(updates(pipeline.clone())));
     tokio::spawn(stop.clone().run_until_cancelled_owned(sweeps(pipeline.clone())));
@@ -126,6 +129,13 @@ async fn evict_while_low(pipeline: Arc<Pipeline>) {
     }
 }
 
+async fn clean_rates(pipeline: Arc<Pipeline>) {
+    loop {
+        tokio::time::sleep(CLEAN_INTERVAL).await;
+        pipeline.snapshot().rates.iter().for_each(|rates| rates.clean());
+    }
+}
+
 async fn sweeps(pipeline: Arc<Pipeline>) {
     loop {
         tokio::time::sleep(SWEEP_INTERVAL).await;
@@ -139,7 +149,7 @@ impl Pipeline {
         let mut part = 0;
         while let Some(ended) = self.sessions.sweep(part, now_ms) {
             self.recorder.sessions_ended(ended.len());
-            ended.iter().for_each(|session| self.router.routes().session_ended(session.id()));
+            ended.iter().for_each(|session| self.routes().session_ended(session.id()));
             part += 1;
             tokio::task::yield_now().await;
         }

@@ -1,44 +1,64 @@
-//! Sender of a message, as far as the transport knows. It is plain data, so that any transport can make it.
+//! What a transport knows of a message: the [`RequestContext`], which can travel to another node, and the
+//! [`Connection`], which cannot.
 
-use std::net::IpAddr;
 use std::sync::Arc;
 
+use serde::{Deserialize, Serialize};
 use smol_str::SmolStr;
 
 use super::headers::single;
-use super::{VersionHeader, parse_revision};
-use crate::admission::Slot;
-use crate::admission::drain::Arrival;
-use crate::mcp::{Era, RpcError};
+use super::revision::{VersionHeader, parse_revision};
+use super::snapshot::Snapshot;
+use crate::admission::{ClientRates, Slot};
+use crate::auth::Client;
+use crate::mcp::{Era, Id, RpcError};
+use crate::net::Admitted;
 
-/// Sender of a message, and the way on which it came.
-#[derive(Clone)]
+/// How a client sends its messages.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum Transport {
+    /// One HTTP request for each message.
+    StreamableHttp,
+    /// HTTP with SSE, of revision 2024-11-05.
+    Sse,
+    /// One WebSocket message each.
+    WebSocket,
+    /// One line each.
+    Tcp,
+}
+
+/// The sender of a message, and what came with it.
+#[derive(Clone, Debug, Serialize, Deserialize)]
 pub struct RequestContext {
-    /// The client's address.
-    pub address: IpAddr,
-    /// From credentials; `anonymous` without.
-    pub principal: Arc<str>,
+    /// How it came.
+    pub transport: Transport,
+    /// Who sent it.
+    pub client: Client,
     /// The session that the message names.
     pub session_id: Option<String>,
-    /// Time at which its connection arrived.
-    pub arrival: Arrival,
-    /// Slot of its connection, if it has one.
-    pub slot: Option<Arc<Slot>>,
     /// Whether other messages may precede the response.
     pub takes_stream: bool,
-    /// Headers whose names begin with `mcp-`, and those of a trace: name in lower case, and value. `None`
-    /// for a transport without headers.
-    pub headers: Option<Vec<(SmolStr, SmolStr)>>,
+    /// Of Streamable HTTP, the headers whose names begin with `mcp-` and those of a trace: name in lower
+    /// case, and value.
+    pub headers: Vec<(SmolStr, SmolStr)>,
 }
 
 impl RequestContext {
+    /// Whether each message has its own headers. Otherwise its connection holds the session and the calls.
+    pub(super) fn has_headers(&self) -> bool {
+        self.transport == Transport::StreamableHttp
+    }
+
     /// `MCP-Protocol-Version`.
     ///
     /// # Errors
     /// -32020 with status 400 if it is repeated or has characters that are not visible ASCII.
     pub(super) fn version(&self) -> Result<VersionHeader<'_>, RpcError> {
-        let Some(headers) = &self.headers else { return Ok(VersionHeader::NoSuchThing) };
-        Ok(single(headers, "mcp-protocol-version")?.map_or(VersionHeader::Missing, VersionHeader::Is))
+        if !self.has_headers() {
+            return Ok(VersionHeader::NoSuchThing);
+        }
+        Ok(single(&self.headers, "mcp-protocol-version")?.map_or(VersionHeader::Missing, VersionHeader::Is))
     }
 
     /// The era by the header alone, for a request without a message.
@@ -54,7 +74,36 @@ impl RequestContext {
 
     /// The first header `name`.
     pub(super) fn header(&self, name: &str) -> Option<&str> {
-        let mut headers = self.headers.iter().flatten();
-        headers.find(|(known, _)| known == name).map(|(_, value)| &**value)
+        self.headers.iter().find(|(known, _)| known == name).map(|(_, value)| &**value)
+    }
+}
+
+/// The connection on which a message came to this node.
+#[derive(Clone, Copy, Default)]
+pub struct Connection<'a> {
+    /// `None` if it was refused, and may only finish calls at a node that stops.
+    pub admitted: Option<&'a Admitted>,
+    /// Whether a modern call with this id runs on it, if its client cancels calls by a message.
+    pub is_running: Option<&'a (dyn Fn(&Id) -> bool + Sync)>,
+}
+
+/// What all phases of one message read.
+pub(super) struct Inbound<'a> {
+    pub(super) context: &'a RequestContext,
+    pub(super) connection: Connection<'a>,
+    pub(super) snapshot: Arc<Snapshot>,
+    /// Another node has admitted and counted the message, and has forwarded it.
+    pub(super) is_forwarded: bool,
+}
+
+impl Inbound<'_> {
+    /// The slot of the connection.
+    pub(super) fn slot(&self) -> Option<Arc<Slot>> {
+        self.connection.admitted.map(|admitted| admitted.slot.clone())
+    }
+
+    /// The rates of single clients, if they are on.
+    pub(super) fn rates(&self) -> Option<&ClientRates> {
+        self.snapshot.rates.as_deref()
     }
 }

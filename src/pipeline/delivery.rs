@@ -186,7 +186,7 @@ impl From<Listening> for Events {
 
 impl Events {
     /// The call, unless its messages take another way.
-    fn call(&mut self) -> Option<&mut PendingCall> {
+    pub(super) fn call(&mut self) -> Option<&mut PendingCall> {
         match &mut self.source {
             EventSource::Modern(call) => Some(call),
             EventSource::Legacy(unbroken) => unbroken.call.as_mut(),

@@ -1,77 +1,109 @@
-//! Requests that continue a call on another node, on both of these nodes.
+//! Requests that continue a call on another node. The node of the client admits and records such a request;
+//! the node of the call runs the other phases.
 
 use std::sync::Arc;
 
 use bytes::Bytes;
+use serde::{Deserialize, Serialize};
 use tokio_util::sync::CancellationToken;
 
-use super::modern::caller_of;
-use super::{Pipeline, Revision, VersionHeader, detect_revision};
-use crate::mcp::{
-    CallResult, Caller, Message, Outbound, RawJson, Request, Responder, RpcError, encode_call, parse,
-};
-use crate::relay::{RelayedRequest, RelayedResponse};
+use super::context::{Connection, Inbound};
+use super::dispatch::lost;
+use super::parse::Parsed;
+use super::{EncodedResponse, PendingCall, Pipeline, Rejected, Reply, RequestContext, StreamItem};
+use crate::mcp::{LogLevel, Message, Outbound, RawJson, RequestStates, Responder, RpcError, encode_call};
 
 /// Bytes of notifications that are forwarded with a response; more are dropped.
 const MESSAGES_BYTES_MAX: usize = 64 * 1024;
 
+/// A client's request on its way to another node.
+#[derive(Debug, Serialize, Deserialize)]
+pub struct ForwardedRequest {
+    /// Its sender, and what came with it.
+    pub context: RequestContext,
+    /// The JSON-RPC request.
+    pub message: RawJson,
+}
+
+/// The response of that node.
+#[derive(Debug, Serialize, Deserialize)]
+pub struct ForwardedResponse {
+    /// Notifications before the response.
+    pub messages: Vec<RawJson>,
+    /// The JSON-RPC response.
+    pub response: RawJson,
+    /// Its HTTP status.
+    pub status: u16,
+    /// Its JSON-RPC code if it is an error.
+    pub error_code: Option<i64>,
+}
+
 impl Pipeline {
-    /// Serves a modern request here, or on the node on which its call waits.
-    pub(super) async fn serve_where_it_waits(
+    /// Begins to forward a request to `node`.
+    ///
+    /// # Errors
+    /// It is not a request.
+    pub(super) fn forward(
+        self: &Arc<Self>,
+        node: u64,
+        parsed: Parsed,
+        from: &Inbound<'_>,
+    ) -> Result<Reply, Rejected> {
+        let Message::Request(request) = parsed.message else { return Err(RequestStates::refusal().into()) };
+        let message = raw_of(&encode_call(&request.id, &request.method, &request.params))?;
+        let forwarded = ForwardedRequest { context: from.context.clone(), message };
+        let id = (!from.context.has_headers()).then(|| request.id.clone());
+        let (pipeline, slot, cancelled) = (self.clone(), from.slot(), CancellationToken::new());
+        let (responder, frames) = Responder::new(None, cancelled.clone());
+        let work = Box::pin(async move {
+            let _running = pipeline.recorder.call_begun();
+            let response = tokio::select! {
+                response = pipeline.send(node, &forwarded, &responder) => response,
+                () = lost(slot.as_deref()) => Err(Pipeline::cut_off(None, &request)),
+            };
+            response.unwrap_or_else(|error| EncodedResponse::failure(&request, &error))
+        });
+        // The other node has dropped the log messages that the client does not want.
+        let call = PendingCall::new(work, frames, Some(LogLevel::Debug), cancelled);
+        Ok(Reply::Events(self.events(call, None).named(id)))
+    }
+
+    async fn send(
         &self,
-        request: &Request,
-        caller: &Caller,
+        node: u64,
+        request: &ForwardedRequest,
         responder: &Responder,
-    ) -> CallResult {
-        let relay = self.relay.as_ref().and_then(|relay| Some((relay, relay.target(request)?)));
-        let Some((relay, node)) = relay else { return self.serve_in_time(request, caller, responder).await };
-        let message = encode_call(&request.id, &request.method, &request.params);
-        let relayed = RelayedRequest {
-            principal: caller.principal.to_string(),
-            address: caller.address,
-            message: raw_of(&message)?,
-        };
-        let response = tokio::select! {
-            response = Box::pin(relay.send(node, &relayed)) => response?,
-            () = responder.cancelled().cancelled() => {
-                return Err(RpcError::internal("the request was cancelled"));
-            }
-        };
-        for message in response.messages {
+    ) -> Result<EncodedResponse, RpcError> {
+        let response = self.relay.as_ref().ok_or_else(RequestStates::refusal)?.send(node, request).await?;
+        let ForwardedResponse { messages, response, status, error_code } =
+            Option::ok_or_else(response, RequestStates::refusal)?;
+        for message in messages {
             let _ = responder.send(message.into_bytes()).await;
         }
-        response.outcome
+        Ok(EncodedResponse { body: response.into_bytes(), status, error_code })
     }
 
-    /// Responds to a request that another node has forwarded.
-    pub async fn respond_to_relayed(self: Arc<Self>, relayed: RelayedRequest) -> RelayedResponse {
-        let mut messages = Vec::new();
-        let outcome = self.serve_relayed(relayed, &mut messages).await;
-        RelayedResponse { messages, outcome }
-    }
-
-    async fn serve_relayed(&self, relayed: RelayedRequest, messages: &mut Vec<RawJson>) -> CallResult {
-        let message = parse(relayed.message.into_bytes()).map_err(|(_, error)| error)?;
-        let revision =
-            detect_revision(&message, VersionHeader::NoSuchThing).map_err(|refused| refused.error)?;
-        let (Message::Request(request), Revision::Modern(version)) = (message, revision) else {
-            return Err(RpcError::invalid_request("this is not a modern request"));
-        };
-        let caller = caller_of(&request, version, relayed.principal.into(), relayed.address)?;
-        let (responder, mut outbox) = Responder::new(None, CancellationToken::new());
-        let mut serving = std::pin::pin!(self.serve_in_time(&request, &caller, &responder));
-        let mut bytes = 0;
-        loop {
-            let message = tokio::select! {
-                biased;
-                Some(message) = outbox.recv() => message,
-                outcome = &mut serving => return outcome,
+    /// Serves a request that another node has forwarded; `None` if it is no call.
+    pub async fn receive_forwarded(self: Arc<Self>, request: ForwardedRequest) -> Option<ForwardedResponse> {
+        let (context, connection) = (&request.context, Connection::default());
+        let from = Inbound { context, connection, snapshot: self.snapshot(), is_forwarded: true };
+        let (mut messages, mut bytes) = (Vec::new(), 0);
+        let EncodedResponse { body, status, error_code } =
+            match self.run(request.message.into_bytes(), &from).await {
+                Reply::Response(response) => response,
+                Reply::Events(mut events) => loop {
+                    match events.call()?.next().await {
+                        StreamItem::Done(response) => break response,
+                        StreamItem::Message(Outbound::Message(message)) => {
+                            bytes += message.len();
+                            messages.extend(raw_of(&message).ok().filter(|_| bytes <= MESSAGES_BYTES_MAX));
+                        }
+                        StreamItem::Message(Outbound::CloseStream { .. }) => {}
+                    }
+                },
+                _ => return None,
             };
-            if let Outbound::Message(message) = message {
-                bytes += message.len();
-                messages.extend(raw_of(&message).ok().filter(|_| bytes <= MESSAGES_BYTES_MAX));
-            }
-        }
+        Some(ForwardedResponse { messages, response: raw_of(&body).ok()?, status, error_code })
     }
 }
 

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use super::{EncodedResponse, Pipeline, Rejected, Reply, RequestContext, bounds};
 use crate::mcp::refusal::Refusal;
 use crate::mcp::{
-    ClientCapabilities, Era, LEGACY_LATEST, RawJson, RawObject, Request, RpcError, Version, raw,
+    Catalog, ClientCapabilities, Era, LEGACY_LATEST, RawJson, RawObject, Request, RpcError, Version, raw,
 };
 use crate::session::{Session, SessionParams, Shortage};
 use crate::util::clock;
@@ -19,9 +19,13 @@ const EVICTIONS_MAX: usize = 4;
 
 impl Pipeline {
     /// Opens a session. A client with an unknown version gets the newest legacy version.
-    pub(super) fn initialize(&self, request: &Request, from: &RequestContext) -> Result<Reply, Rejected> {
-        let started_us = clock::monotonic_us();
-        if from.headers.is_none() && self.session(from).is_ok() {
+    pub(super) fn initialize(
+        &self,
+        request: &Request,
+        catalog: &Catalog,
+        from: &RequestContext,
+    ) -> Result<Reply, Rejected> {
+        if !from.has_headers() && self.session(from).is_ok() {
             let text = "this connection already has a session";
             return Err(Rejected::of(&request.id, RpcError::invalid_request(text)));
         }
@@ -32,7 +36,6 @@ impl Pipeline {
             .open_session(&params)
             .map_err(|refusal| Rejected::of(&request.id, RpcError::from(refusal)))?;
         self.recorder.session_opened();
-        let catalog = self.router.routes().catalog(Era::Legacy);
         let mut result = RawObject::new();
         result.set("protocolVersion", raw(version.as_str()));
         result.set("capabilities", catalog.capabilities.0.to_raw());
@@ -41,7 +44,6 @@ impl Pipeline {
             result.set("instructions", raw(&**instructions));
         }
         let outcome = EncodedResponse::result(&request.id, &result.to_raw());
-        self.count_response(&request.method, started_us, None);
         Ok(Reply::Opened(outcome, session))
     }
 
@@ -79,8 +81,8 @@ impl Pipeline {
         let bytes = |raw: Option<&RawJson>| raw.map_or(0, |raw| raw.get().len());
         Ok(SessionParams {
             described_bytes: bytes(capabilities) + bytes(client_info),
-            address: from.address,
-            principal: from.principal.clone(),
+            address: from.client.address,
+            principal: from.client.principal.clone(),
             version: version.unwrap_or(LEGACY_LATEST),
             capabilities: Arc::new(match capabilities {
                 Some(capabilities) => ClientCapabilities::read(&capabilities.detached())?,

@@ -6,10 +6,9 @@
 use std::borrow::Cow;
 
 use data_encoding::BASE64;
-use serde_json::Value;
 use smol_str::SmolStr;
 
-use crate::mcp::{HeaderParam, Method, NameHeader, Request, RpcError, code};
+use crate::mcp::{HeaderArgument, HeaderParam, NameHeader, Request, RpcError, code};
 
 const PARAM_PREFIX: &str = "mcp-param-";
 
@@ -29,33 +28,17 @@ pub(super) fn single<'a>(headers: &'a [(SmolStr, SmolStr)], name: &str) -> Resul
     Ok(Some(value.trim_ascii()))
 }
 
-/// Checks `Mcp-Method`, `Mcp-Name` and the `Mcp-Param-*` headers of a modern request.
+/// Checks `Mcp-Method` and `Mcp-Name` of a modern request.
 ///
 /// # Errors
 /// -32020 under 400 that names the header.
-pub(super) fn check(
-    headers: &[(SmolStr, SmolStr)],
-    request: &Request,
-    params_of: impl FnOnce(&str) -> Vec<HeaderParam>,
-) -> Result<(), RpcError> {
+pub(super) fn check(headers: &[(SmolStr, SmolStr)], request: &Request) -> Result<(), RpcError> {
     match single(headers, "mcp-method")? {
         Some(method) if *method == *request.method => {}
         Some(_) => return Err(mismatch("Mcp-Method differs from the body's method")),
         None => return Err(mismatch("Mcp-Method is missing")),
     }
-    check_name(headers, request)?;
-    if request.method == Method::ToolsCall
-        && let Some(tool) = request.params.text("name")
-    {
-        check_params(headers, request, &params_of(&tool))?;
-    }
-    Ok(())
-}
-
-/// All `Mcp-Param-*` headers as received, to be forwarded.
-pub(super) fn params(headers: &[(SmolStr, SmolStr)]) -> Vec<(String, String)> {
-    let own = headers.iter().filter_map(|(name, value)| Some((name.strip_prefix(PARAM_PREFIX)?, value)));
-    own.map(|(name, value)| (name.to_owned(), value.to_string())).collect()
+    check_name(headers, request)
 }
 
 fn check_name(headers: &[(SmolStr, SmolStr)], request: &Request) -> Result<(), RpcError> {
@@ -69,48 +52,50 @@ fn check_name(headers: &[(SmolStr, SmolStr)], request: &Request) -> Result<(), R
     }
 }
 
-fn check_params(
-    headers: &[(SmolStr, SmolStr)],
+/// Checks the arguments of `request` that are annotated as `params`: each has one reading, and agrees with
+/// its `Mcp-Param-*` header if the client had to send `headers`.
+///
+/// # Errors
+/// Those of [`HeaderParam::argument`]; -32020 under 400 that names the header.
+pub(super) fn check_params(
+    headers: Option<&[(SmolStr, SmolStr)]>,
     request: &Request,
     params: &[HeaderParam],
 ) -> Result<(), RpcError> {
-    if params.is_empty() {
-        return Ok(());
-    }
-    let arguments: Value = request.params.read("arguments").ok().flatten().unwrap_or_default();
-    for HeaderParam { path, header } in params {
-        let name = format!("{PARAM_PREFIX}{}", header.to_ascii_lowercase());
-        let sent = single(headers, &name)?;
-        let argument = path.iter().try_fold(&arguments, |value, key| value.get(key)).filter(|v| !v.is_null());
-        let agrees = match (sent, argument.map(text_of)) {
-            (None, None | Some(None)) => true,
-            (Some(sent), Some(Some(said))) => decode(sent).is_some_and(|sent| same(&sent, &said, argument)),
+    for param in params {
+        let argument = param.argument(&request.params)?;
+        let Some(headers) = headers else { continue };
+        let agrees = match (
+            single(headers, &format!("{PARAM_PREFIX}{}", param.header.to_ascii_lowercase()))?,
+            argument,
+        ) {
+            (None, None) => true,
+            (Some(sent), Some(argument)) => decode(sent).is_some_and(|sent| same(&sent, &argument)),
             _ => false,
         };
         if !agrees {
-            return Err(mismatch(format!("Mcp-Param-{header} differs from arguments.{}", path.join("."))));
+            return Err(mismatch(format!(
+                "Mcp-Param-{} differs from arguments.{}",
+                param.header,
+                param.path.join(".")
+            )));
         }
     }
     Ok(())
 }
 
-/// An argument as clients write it into a header; `None` for values without such a form.
-fn text_of(value: &Value) -> Option<String> {
-    match value {
-        Value::String(text) => Some(text.clone()),
-        Value::Bool(flag) => Some(flag.to_string()),
-        Value::Number(number) => Some(number.to_string()),
-        Value::Null | Value::Array(_) | Value::Object(_) => None,
-    }
-}
-
 /// Numbers agree by value (`42` and `42.0`), all else by text.
-fn same(sent: &str, said: &str, argument: Option<&Value>) -> bool {
+fn same(sent: &str, argument: &HeaderArgument) -> bool {
     let whole = |text: &str| match text.split_once('.') {
         Some((whole, zeros)) if zeros.bytes().all(|b| b == b'0') && !zeros.is_empty() => whole.to_owned(),
         _ => text.to_owned(),
     };
-    sent == said || matches!(argument, Some(Value::Number(_))) && whole(sent) == whole(said)
+    // Writers of JSON and of headers choose the form with an exponent differently.
+    let has_exponent = || [sent, &argument.text].iter().any(|text| text.contains(['e', 'E']));
+    let value = |text: &str| serde_json::from_str::<f64>(text).ok().map(f64::to_bits);
+    let is_same_float =
+        || has_exponent() && value(sent).is_some_and(|sent| Some(sent) == value(&argument.text));
+    sent == argument.text || argument.is_number && (whole(sent) == whole(&argument.text) || is_same_float())
 }
 
 /// A header's value: `=?base64?...?=` is decoded, everything else is literal. `None` for an invalid code.
@@ -136,7 +121,7 @@ pub(super) fn mismatch(reason: impl std::fmt::Display) -> RpcError {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::mcp::{Message, parse};
+    use crate::mcp::{Message, RawJson, header_params, parse};
 
     fn request(body: &str) -> Request {
         let Message::Request(request) = parse(body.to_owned()).unwrap() else { panic!("no request") };
@@ -146,14 +131,14 @@ mod tests {
     fn checked(body: &str, headers: &[(&str, &str)]) -> Result<(), i64> {
         let headers: Vec<_> =
             headers.iter().map(|(name, value)| (name.to_lowercase().into(), (*value).into())).collect();
-        let params = |tool: &str| {
-            assert_eq!(tool, "t");
-            vec![HeaderParam { path: vec!["a".into()], header: "Region".into() }]
-        };
-        check(&headers, &request(body), params).map_err(|error| {
-            assert_eq!(error.status, 400);
-            error.code
-        })
+        let tool = r#"{"inputSchema":{"properties":{"a":{"x-mcp-header":"Region"}}}}"#;
+        let (request, params) = (request(body), header_params(&RawJson::parse(tool).unwrap()));
+        check(&headers, &request).and_then(|()| check_params(Some(&headers), &request, &params)).map_err(
+            |error| {
+                assert_eq!(error.status, 400);
+                error.code
+            },
+        )
     }
 
     const LIST: &str = r#"{"jsonrpc":"2.0","id":1,"method":"tools/list"}"#;
@@ -204,6 +189,8 @@ mod tests {
             (r#"{"a":"=?base64?SGVsbG8="}"#, Some("=?base64?SGVsbG8=")),
             (r#"{"a":true}"#, Some("true")),
             (r#"{"a":42.0}"#, Some("42")),
+            (r#"{"a":1e-07}"#, Some("1e-7")),
+            (r#"{"a":"us","n":"\ud800"}"#, Some("us")),
             (r#"{"a":null}"#, None),
             (r#"{"a":[1]}"#, None),
             ("{}", None),
@@ -216,6 +203,7 @@ mod tests {
             (r#"{"a":"Hello"}"#, Some("=?base64?SGVsbG8?=")),
             (r#"{"a":"Hello"}"#, Some("=?base64?SGVs!!!bG8=?=")),
             (r#"{"a":42}"#, Some("43")),
+            (r#"{"a":"us","n":1e999}"#, None),
             ("{}", Some("x")),
         ] {
             assert_eq!(call(arguments, sent), Err(-32020), "{arguments} {sent:?}");

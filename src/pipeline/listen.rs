@@ -15,8 +15,9 @@ use futures_util::future::OptionFuture;
 use tokio::sync::broadcast::error::RecvError;
 use tokio::sync::{OwnedSemaphorePermit, broadcast, watch};
 
+use super::authorize::Permitted;
 use super::changes::Versions;
-use super::legacy::lost;
+use super::dispatch::lost;
 use super::subscription_guard::SubscriptionGuard;
 use super::{Pipeline, bounds, capabilities};
 use crate::admission::Slot;
@@ -93,13 +94,14 @@ enum NamedChange {
 /// -32602 for a malformed filter; the refusal if there are too many listeners.
 pub(super) fn open(
     pipeline: &Arc<Pipeline>,
+    permitted: &Permitted,
     request: &Request,
     caller: Caller,
     slot: Option<Arc<Slot>>,
 ) -> Result<Listening, RpcError> {
-    let mut catalog = pipeline.router.catalog(Era::Modern);
-    let Filter { lists, uris, tasks } = read(request, &catalog.borrow_and_update())?;
-    let own = |id: String| Some((pipeline.router.routes().task(&caller, &id)?, id));
+    let catalog = pipeline.router.catalog(Era::Modern);
+    let Filter { lists, uris, tasks } = read(request, permitted.catalog())?;
+    let own = |id: String| Some((permitted.routes().task(&caller, &id)?, id));
     let tasks: HashMap<_, _> = tasks.into_iter().filter_map(own).collect();
     let permit = pipeline.listeners.clone().try_acquire_owned();
     let permit = Some(permit.map_err(|_| RpcError::from(Refusal::ListenersFull))?);
@@ -222,10 +224,8 @@ impl Listening {
             NamedChange::Event(Event::TaskChanged { task, method, params })
                 if named.tasks.contains_key(&task) =>
             {
-                self.unsent.push_back((
-                    method,
-                    self.pipeline.router.routes().task_params(&named.caller, &task, &params),
-                ));
+                self.unsent
+                    .push_back((method, self.pipeline.routes().task_params(&named.caller, &task, &params)));
             }
             // It may have taken the place of an upstream that had the subscriptions.
             NamedChange::Event(Event::UpstreamStarted) => _ = named.subscribe(&self.pipeline),

@@ -1,8 +1,11 @@
-//! The path of one message: protocol era, session, provider, and response.
+//! The path of every message: admit, parse, locate, resolve, authorize, dispatch, record.
 //!
 //! A transport cuts bytes into messages, passes them to [`Pipeline::receive`], and writes what comes back.
-//! This module knows nothing of HTTP except the status of an error.
+//! `Pipeline::run` has the phases in their order; each has its own file. This module knows nothing of HTTP
+//! except the status of an error.
 
+mod admit;
+mod authorize;
 mod batch;
 mod bounds;
 mod call;
@@ -10,6 +13,7 @@ mod capabilities;
 mod changes;
 mod context;
 mod delivery;
+mod dispatch;
 mod forward;
 mod handshake;
 mod headers;
@@ -17,44 +21,54 @@ mod input_requests;
 mod legacy;
 mod listen;
 mod lists;
+mod locate;
 mod modern;
+mod parse;
 mod record;
+mod resolve;
 mod response;
 mod revision;
+mod snapshot;
 mod subscription_guard;
 
 use std::sync::Arc;
-use std::time::Duration;
 
 use bytes::Bytes;
-use serde_json::json;
+use futures_util::future::BoxFuture;
 use tokio::sync::Semaphore;
 use tokio_util::sync::CancellationToken;
 
-pub use context::RequestContext;
+pub use context::{Connection, RequestContext, Transport};
 pub use delivery::{Events, StreamEvent};
+pub use forward::{ForwardedRequest, ForwardedResponse};
 pub use listen::LISTENERS_MAX;
 pub use response::{EncodedResponse, Rejected};
+pub use snapshot::{Snapshot, Snapshots};
 
 use call::{PendingCall, StreamItem};
-use revision::{Revision, VersionHeader, detect_revision, parse_revision};
+use context::Inbound;
+use locate::Location;
+use parse::parse;
+use record::Record;
 
-use crate::admission::drain::{Arrival, DrainState};
-use crate::admission::{ClientRates, SharedBudget};
+use crate::admission::drain::DrainState;
+use crate::admission::{CurrentRates, SharedBudget};
+use crate::auth::Client;
 use crate::config::ServiceConfig;
-use crate::mcp::refusal::Refusal;
-use crate::mcp::{Era, Id, Message, Method, RawJson, RawObject, Request, RpcError, parse};
+use crate::mcp::{Id, Message, Method, RawJson};
 use crate::monitor::Recorder;
 use crate::relay::Relay;
-use crate::router::Router;
+use crate::router::{Router, Routes};
 use crate::session::{Session, Sessions, Shortage, mint};
 use crate::telemetry::Traces;
 use crate::util::clock;
 
-/// Parts of a pipeline.
+/// Components of a pipeline.
 pub struct PipelineOptions {
-    /// Route to all providers.
+    /// Changes of the lists, and events of all providers.
     pub router: Arc<Router>,
+    /// Routes and rates for each message.
+    pub snapshots: Snapshots,
     /// Counters of messages and calls.
     pub recorder: Arc<Recorder>,
     /// `serverInfo`, raw: at least name and version.
@@ -89,14 +103,11 @@ pub struct Pipeline {
     stop: CancellationToken,
     sessions: Sessions,
     listeners: Arc<Semaphore>,
-    rates: Option<Arc<ClientRates>>,
+    snapshots: Snapshots,
     budget: SharedBudget,
     traces: Traces,
     relay: Option<Relay>,
 }
-
-/// Backoff before a client that sends too fast gets its refusal. It slows down clients that repeat at once.
-const TOO_FAST_DELAY: Duration = Duration::from_millis(100);
 
 /// Reply to what a client sent.
 pub enum Reply {
@@ -114,6 +125,8 @@ pub enum Reply {
     Events(Events),
     /// No response, and the call with this id is to be dropped, see [`Events::id`].
     Cancelled(Id),
+    /// The request with this id waits for upstreams to start. Never on Streamable HTTP, where it delays no other.
+    Later(Id, BoxFuture<'static, Reply>),
 }
 
 impl Pipeline {
@@ -124,7 +137,7 @@ impl Pipeline {
             node_id: options.node_id,
             sessions: Sessions::new(options.node_id, options.config.clone()),
             listeners: Arc::new(Semaphore::new(options.listeners_max)),
-            rates: ClientRates::new(&options.config).map(Arc::new),
+            snapshots: options.snapshots,
             router: options.router,
             recorder: options.recorder,
             server_info: options.server_info,
@@ -137,177 +150,66 @@ impl Pipeline {
             relay: options.relay,
         });
         changes::follow(&pipeline);
-        let cleaned = pipeline.clone();
-        tokio::spawn(async move {
-            if let Some(rates) = &cleaned.rates {
-                cleaned.stop.run_until_cancelled(rates.clean()).await;
-            }
-        });
         pipeline
     }
 
     /// Serves what a client sent: one message, or several in revisions that allow it.
-    pub async fn receive(self: &Arc<Self>, frame: Bytes, from: &RequestContext) -> Reply {
-        let reply = match self.read_batch(&frame, from) {
-            Ok(Some(messages)) => return Box::pin(self.serve_batch(messages, from)).await,
-            Ok(None) => self.receive_one(frame, from).await,
-            Err(rejected) => Err(rejected),
-        };
-        match reply {
-            Ok(reply) => reply,
-            Err(rejected) => Reply::Response(self.refuse(&rejected).await),
-        }
-    }
-
-    async fn receive_one(self: &Arc<Self>, frame: Bytes, from: &RequestContext) -> Result<Reply, Rejected> {
-        let mut message = parse(frame)?;
-        let version =
-            from.version().map_err(|error| Rejected { id: message.request_id().cloned(), error })?;
-        let revision = detect_revision(&message, version)?;
-        if let Message::Request(request) = &mut message {
-            if revision.era() == Era::Modern {
-                self.check_form(request, from).map_err(|error| Rejected::of(&request.id, error))?;
-            }
-            self.lists_whole(revision.era(), &request.method).await;
-        }
-        self.accept(message, revision, from)
-    }
-
-    /// Headers that repeat parts of a modern request must match it, and a stream needs a client that takes
-    /// one.
-    fn check_form(&self, request: &mut Request, from: &RequestContext) -> Result<(), RpcError> {
-        if let Some(sent) = &from.headers {
-            headers::check(sent, request, |tool| self.router.routes().header_params(Era::Modern, tool))?;
-            request.param_headers = headers::params(sent);
-        }
-        if request.method == Method::Listen && !from.takes_stream {
-            let text = "the response is a stream: Accept must list text/event-stream";
-            return Err(RpcError::invalid_request(text).with_status(406));
-        }
-        Ok(())
-    }
-
-    /// The response to a message that is not served, which is counted.
-    pub async fn refuse(&self, rejected: &Rejected) -> EncodedResponse {
-        self.recorder.refused(rejected.reason());
-        if [Refusal::TooFast, Refusal::ClusterBudget].iter().any(|one| rejected.error.code == one.code()) {
-            tokio::time::sleep(TOO_FAST_DELAY).await;
-        }
-        rejected.outcome()
-    }
-
-    /// Begins to serve one message.
-    fn accept(
+    pub async fn receive(
         self: &Arc<Self>,
-        mut message: Message,
-        revision: Revision,
-        from: &RequestContext,
-    ) -> Result<Reply, Rejected> {
-        self.recorder.message_in();
-        let span = self.begin_span(&mut message, revision, from);
-        // In a session, clients close their connection after any other status than 200.
-        let is_in_session = revision.era() == Era::Legacy && from.session_id.is_some();
-        let reply = self.serve(message, revision, from).map_err(|mut rejected| {
-            // 404 means that the session does not exist.
-            if is_in_session && rejected.error.status != 404 {
-                rejected.error.status = 200;
-            }
-            rejected
-        });
-        let error_code = match &reply {
-            Err(rejected) => Some(rejected.error.code),
-            Ok(Reply::Response(outcome) | Reply::Opened(outcome, _)) => outcome.error_code,
-            Ok(
-                Reply::Nothing | Reply::List(_) | Reply::Batch(_) | Reply::Events(_) | Reply::Cancelled(_),
-            ) => None,
-        };
-        if let (Some(span), Some(code)) = (span, error_code) {
-            span.fail(code.to_string());
-        }
-        reply
-    }
-
-    fn serve(
-        self: &Arc<Self>,
-        message: Message,
-        revision: Revision,
-        from: &RequestContext,
-    ) -> Result<Reply, Rejected> {
-        if let Some(rates) = &self.rates
-            && let Err(too_fast) = rates.check(&from.principal, from.address, &message)
-        {
-            return self.slow_down(&message, Refusal::TooFast, too_fast.key, too_fast.retry_after_ms);
-        }
-        if !is_free(&message)
-            && let Err(retry_after_ms) = self.budget.take()
-        {
-            return self.slow_down(&message, Refusal::ClusterBudget, "budget cluster", retry_after_ms);
-        }
-        self.let_in(&message, revision.era(), from.arrival)?;
-        match (message, revision.era()) {
-            (Message::Request(request), Era::Modern) => self.serve_modern(request, revision, from),
-            (Message::Request(request), Era::Legacy) if request.method == Method::Initialize => {
-                self.initialize(&request, from)
-            }
-            // It may come before the session.
-            (Message::Request(request), Era::Legacy)
-                if request.method == Method::Ping && from.headers.is_none() && from.session_id.is_none() =>
-            {
-                Ok(Reply::Response(EncodedResponse::result(&request.id, &RawObject::new().to_raw())))
-            }
-            (Message::Request(request), Era::Legacy) => {
-                let session = self.session(from).map_err(|error| Rejected::of(&request.id, error))?;
-                self.serve_legacy(request, session, from.slot.clone())
-            }
-            (Message::Notification(notification), era) => {
-                // By HTTP, modern clients close the stream instead.
-                let cancelled = notification.cancelled().filter(|_| from.headers.is_none());
-                if era == Era::Legacy && (cancelled.is_none() || from.session_id.is_some()) {
-                    self.on_notification(&notification, &self.session(from)?);
-                }
-                Ok(cancelled.map_or(Reply::Nothing, Reply::Cancelled))
-            }
-            (Message::Response(response), _) => {
-                self.session(from)?.server_requests().deliver(response);
-                Ok(Reply::Nothing)
-            }
+        frame: Bytes,
+        context: &RequestContext,
+        connection: Connection<'_>,
+    ) -> Reply {
+        let from = Inbound { context, connection, snapshot: self.snapshot(), is_forwarded: false };
+        match self.read_batch(&frame, context) {
+            Ok(None) if let Some(later) = self.defer(&frame, &from) => later,
+            Ok(None) => self.run(frame, &from).await,
+            Ok(Some(members)) => Box::pin(self.run_batch(members, &from)).await,
+            Err(rejected) => Reply::Response(Box::pin(self.refuse(&context.client, rejected)).await),
         }
     }
 
-    /// Refuses a message because `limit` is used up. Notifications have no response, so they are dropped.
-    fn slow_down(
-        &self,
-        message: &Message,
-        refusal: Refusal,
-        limit: &str,
-        retry_after_ms: u64,
-    ) -> Result<Reply, Rejected> {
-        let Message::Request(request) = message else {
-            self.recorder.refused(refusal.name());
-            return Ok(Reply::Nothing);
-        };
-        let mut error = RpcError::from(refusal).with_data(&json!({ "retryAfterMs": retry_after_ms }));
-        error.message = format!("{} ({limit})", error.message);
-        Err(Rejected::of(&request.id, error))
+    /// The phases. Every message passes them: of any era and transport, alone, in a batch or forwarded.
+    async fn run(self: &Arc<Self>, frame: Bytes, from: &Inbound<'_>) -> Reply {
+        let mut record = Record::begin(&self.recorder, from.is_forwarded);
+        let outcome = async {
+            let admission = admit::count(from);
+            let mut parsed =
+                parse(frame, from.context).map_err(|invalid| admission.of_invalid(invalid, from))?;
+            record.parsed(&mut parsed, from.context, &self.traces);
+            self.admit(admission, &parsed, from)?;
+            let session = match self.locate(&parsed, from)? {
+                Location::Here(session) => session,
+                Location::Remote(node) => return self.forward(node, parsed, from),
+            };
+            let resolved = self.resolve(&parsed, from).await?;
+            record.resolved(&resolved);
+            let permitted = self.authorize(&parsed, resolved, from)?;
+            self.dispatch(parsed, session, permitted, from)
+        }
+        .await;
+        record.end(outcome).await
     }
 
-    /// Names are limited in length. While an operator drains the node, it opens no sessions and serves
-    /// clients without a session only on existing connections. Clients may ask for tasks that they created
-    /// here from any connection.
-    fn let_in(&self, message: &Message, era: Era, arrival: Arrival) -> Result<(), Rejected> {
-        let Message::Request(request) = message else { return Ok(()) };
-        bounds::check_names(request).map_err(|error| Rejected::of(&request.id, error))?;
-        let is_new = match era {
-            Era::Legacy => self.drain.is_draining() && request.method == Method::Initialize,
-            Era::Modern => self.drain.came_while_draining(arrival) && !request.method.is_about_task(),
-        };
-        if is_new { Err(Rejected::of(&request.id, RpcError::from(Refusal::Draining))) } else { Ok(()) }
+    /// The response to a message of `client` that cannot enter the phases. It counts as an invalid message.
+    pub async fn refuse(&self, client: &Client, rejected: Rejected) -> EncodedResponse {
+        let rejected = admit::of_unread(self.snapshot().rates.as_deref(), client, rejected);
+        Record::begin(&self.recorder, false).refused(rejected).await
     }
 
-    /// Limits on the rates of single clients, if they are on.
+    fn snapshot(&self) -> Arc<Snapshot> {
+        self.snapshots.borrow().clone()
+    }
+
+    /// The newest routes, for work that belongs to no message.
+    fn routes(&self) -> Arc<Routes> {
+        self.snapshots.borrow().routes.clone()
+    }
+
+    /// Limits on the rates of single clients, as they are now and after each reload.
     #[must_use]
-    pub fn rates(&self) -> Option<Arc<ClientRates>> {
-        self.rates.clone()
+    pub fn rates(&self) -> CurrentRates {
+        snapshot::current_rates(self.snapshots.clone())
     }
 
     /// A new id that names this node.
@@ -332,7 +234,7 @@ impl Pipeline {
     fn end(&self, session: &Arc<Session>) {
         if self.sessions.end(session) {
             self.recorder.sessions_ended(1);
-            self.router.routes().session_ended(session.id());
+            self.routes().session_ended(session.id());
         }
     }
 
@@ -350,7 +252,7 @@ impl Pipeline {
     /// a request about a task.
     #[must_use]
     pub fn is_awaited(message: &Bytes) -> bool {
-        match parse(message.clone()) {
+        match crate::mcp::parse(message.clone()) {
             Ok(Message::Response(_)) => true,
             Ok(Message::Notification(notification)) => notification.method == Method::Cancelled,
             Ok(Message::Request(request)) => request.method.is_about_task(),
@@ -364,25 +266,9 @@ impl Pipeline {
         &self.stop
     }
 
-    /// Counts the response to a request that began at `started_us`, with the code of its error if it is one.
-    fn count_response(&self, method: &Method, started_us: u64, error_code: Option<i64>) {
-        let micros = clock::monotonic_us().saturating_sub(started_us);
-        self.recorder.responded(method, micros, error_code);
-    }
-
     /// Counters of messages and calls.
     #[must_use]
     pub fn recorder(&self) -> &Arc<Recorder> {
         &self.recorder
-    }
-}
-
-/// Whether the message does not count against the cluster's budget: it keeps a connection alive, or responds
-/// to the node.
-fn is_free(message: &Message) -> bool {
-    match message {
-        Message::Request(request) => request.method == Method::Ping,
-        Message::Notification(_) => false,
-        Message::Response(_) => true,
     }
 }

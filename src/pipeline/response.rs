@@ -3,7 +3,7 @@
 use bytes::Bytes;
 
 use crate::mcp::refusal::Refusal;
-use crate::mcp::{Id, RawJson, RpcError, encode_error, encode_error_without_id, encode_result};
+use crate::mcp::{Id, RawJson, Request, RpcError, encode_error, encode_error_without_id, encode_result};
 
 /// The last message of a request, encoded.
 #[derive(Clone, Debug)]
@@ -24,6 +24,17 @@ impl EncodedResponse {
     /// The response that `body` is, which has a result.
     pub(super) fn of(body: Bytes) -> EncodedResponse {
         EncodedResponse { body, status: 200, error_code: None }
+    }
+
+    /// The response to a `request` that was served and has failed.
+    pub(super) fn failure(request: &Request, error: &RpcError) -> EncodedResponse {
+        tracing::debug!(
+            method = &*request.method,
+            code = error.code,
+            reason = error.message,
+            "a request failed"
+        );
+        EncodedResponse::error(&request.id, error)
     }
 
     pub(super) fn error(id: &Id, error: &RpcError) -> EncodedResponse {

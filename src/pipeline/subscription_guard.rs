@@ -13,6 +13,7 @@ use tokio::sync::mpsc;
 use tokio_util::sync::{CancellationToken, DropGuard};
 
 use super::Pipeline;
+use super::authorize::permit;
 use super::changes::notify_subscribers;
 use super::legacy::caller_of;
 use crate::mcp::{Caller, Held, Id, Meta, Method, RawObject, Request, Responder};
@@ -83,9 +84,13 @@ async fn subscribe(pipeline: &Pipeline, caller: &Caller, uri: &str) -> Option<He
         method: Method::ResourcesSubscribe,
         params: RawObject::one("uri", uri),
         meta: Meta::default(),
-        param_headers: Vec::new(),
     };
-    if let Err(error) = pipeline.router.routes().serve(&request, caller, &responder).await {
+    let routes = pipeline.routes();
+    if routes.must_wait(caller.era(), &request) {
+        routes.started(caller.era()).await;
+    }
+    let permitted = permit(routes.resolve(caller.era(), Some(&request)));
+    if let Err(error) = permitted.serve(&request, caller, &responder).await {
         tracing::debug!(uri, error = ?error.message, "an upstream refused a subscription");
     }
     responder.take_held()

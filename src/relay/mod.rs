@@ -1,35 +1,15 @@
 //! Requests that only another node can serve, because the call that they continue waits there.
 
-use std::net::IpAddr;
 use std::time::Duration;
 
 use erlmcp_peer::{PeerChannel, PeerClient, PeerError, Target, to_body};
-use serde::{Deserialize, Serialize};
+use serde::Serialize;
+use serde::de::DeserializeOwned;
 
-use crate::mcp::{CallResult, RawJson, Request, RequestStates, RpcError};
+use crate::mcp::{Request, RequestStates, RpcError};
 
 /// Path of these requests at the peer port.
 pub const PATH: &str = "/peer/v1/calls";
-
-/// A client's request on its way to another node.
-#[derive(Debug, Serialize, Deserialize)]
-pub struct RelayedRequest {
-    /// Name of the client from its credentials.
-    pub principal: String,
-    /// Its address.
-    pub address: IpAddr,
-    /// The JSON-RPC request.
-    pub message: RawJson,
-}
-
-/// The response of that node.
-#[derive(Debug, Serialize, Deserialize)]
-pub struct RelayedResponse {
-    /// Notifications before the result.
-    pub messages: Vec<RawJson>,
-    /// The result, or the error.
-    pub outcome: CallResult,
-}
 
 /// Finds the address of a member by its id.
 pub type Locate = Box<dyn Fn(u64) -> Option<Target> + Send + Sync>;
@@ -61,7 +41,11 @@ impl Relay {
     ///
     /// # Errors
     /// -32602 if the node is lost, and the call with it; -32603 if it refuses or cannot be understood.
-    pub async fn send(&self, node: u64, request: &RelayedRequest) -> Result<RelayedResponse, RpcError> {
+    pub async fn send<T: DeserializeOwned>(
+        &self,
+        node: u64,
+        request: &(impl Serialize + Sync),
+    ) -> Result<T, RpcError> {
         let target = (self.locate)(node).ok_or_else(RequestStates::refusal)?;
         let body = to_body(request);
         let send = || self.client.post(&target, PeerChannel::Relay, PATH, body.clone(), self.longest);

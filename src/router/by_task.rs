@@ -3,6 +3,7 @@
 //! Clients may share an upstream, which names its tasks as it likes. So clients never see these ids: they get
 //! [sealed ones](super::task_key). An id that is not sealed is unknown, and reaches no upstream.
 
+use std::borrow::Cow;
 use std::sync::Arc;
 
 use serde_json::json;
@@ -14,8 +15,8 @@ use super::task_ids::TaskIdRole;
 use super::task_key::{Purpose, TaskKey};
 use super::task_memory::TaskMemory;
 use crate::mcp::{
-    CallResult, Caller, Era, Method, Provider, RawJson, RawObject, RpcError, TASKS_EXTENSION, TaskName,
-    created_task, may_name_task, raw,
+    CallResult, Caller, Era, Method, Provider, RELATED_TASK, RawJson, RawObject, Request, RpcError,
+    TASKS_EXTENSION, TaskName, created_task, may_name_task, raw,
 };
 
 /// The tasks of all providers.
@@ -77,8 +78,9 @@ impl Tasks {
         match routed.request.params.text("taskId") {
             Some(id) if TaskKey::is_sealed(&id) => {
                 let (index, upstream_id) = self.open(routed.caller, &id).ok_or_else(|| unknown(&id))?;
-                let mut request = routed.request.clone();
-                request.params.set("taskId", raw(&upstream_id));
+                let mut request = Cow::Borrowed(routed.request);
+                request.to_mut().params.set("taskId", raw(&upstream_id));
+                self.open_related(routed.caller, index, &mut request)?;
                 let result = self.providers[index].serve(&request, routed.caller, routed.responder).await?;
                 Ok(self.expose(routed, index, with_links(self.providers[index].prefix(), result)))
             }
@@ -86,6 +88,28 @@ impl Tasks {
             Some(id) => Err(unknown(&id)),
             None => Err(RpcError::invalid_params("taskId is missing or not a string")),
         }
+    }
+
+    /// Puts the upstream's own id into the related task of `request`, which goes to the provider in `index`.
+    /// Servers deliver the messages of such a request to the owner of that task.
+    ///
+    /// # Errors
+    /// -32602 if it is not a task of this caller at that provider.
+    pub(super) fn open_related(
+        &self,
+        caller: &Caller,
+        index: usize,
+        request: &mut Cow<'_, Request>,
+    ) -> Result<(), RpcError> {
+        let meta = request.meta.has_others.then(|| request.params.object("_meta")).flatten();
+        let Some(mut meta) = meta.filter(|meta| meta.present(RELATED_TASK).is_some()) else { return Ok(()) };
+        let mut related = meta.object(RELATED_TASK).unwrap_or_default();
+        let id = related.text("taskId").unwrap_or_default().into_owned();
+        let own = self.open(caller, &id).filter(|(at, _)| *at == index).ok_or_else(|| unknown(&id))?;
+        related.set("taskId", raw(&own.1));
+        meta.set(RELATED_TASK, related.to_raw());
+        request.to_mut().params.set("_meta", meta.to_raw());
+        Ok(())
     }
 
     /// Index of the upstream and its own id, if `id` is sealed for this caller.

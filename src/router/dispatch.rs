@@ -1,202 +1,79 @@
-//! One set of providers: their merged lists, and the dispatch of a request by its method.
+//! Sends a resolved request to its provider, under the provider's own names, and exposes the result.
 
+use std::borrow::Cow;
+use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
 
+use futures_util::StreamExt as _;
 use futures_util::future::join_all;
-use tokio::sync::broadcast;
-use tokio_util::sync::CancellationToken;
 
-use super::by_task::Tasks;
-use super::follow::{Followed, follow, follow_events};
-use super::merge::{Merged, Route};
-use super::names::warn_of_names;
+use super::merge::Route;
 use super::request::RoutedRequest;
-use super::rewrite::{ProviderNames, exposed_uri, with_links};
-use super::task_memory::TaskMemory;
+use super::resolve::{Resolved, Target};
+use super::rewrite::{exposed_uri, with_links};
+use super::routes::Routes;
 use crate::mcp::{
-    CallResult, Caller, Catalog, Era, Event, HeaderParam, ListKind, Method, Notification, Provider, RawJson,
-    RawObject, Request, Responder, Routing, RpcError, Served, TaskName, add_cache_meta, is_tool_error, raw,
+    CallResult, Caller, Era, ListKind, Method, RawJson, RawObject, Request, Responder, Routing, RpcError,
+    Served, add_cache_meta, code, is_tool_error, raw,
 };
-use crate::telemetry::metrics::{Metric, Registry, TOOL_ERROR};
+use crate::telemetry::metrics::{Metric, TOOL_ERROR};
 use crate::util::clock;
 
 /// Longest wait until all upstreams have accepted a setting (a log level).
 const BROADCAST_TIME: Duration = Duration::from_secs(1);
+/// Upstreams that are asked at the same time for a resource that none of them lists.
+const READS_AT_ONCE: usize = 32;
 
-/// One set of providers: the route from a request to each of them, and their lists as one.
-pub struct Routes {
-    pub(super) providers: Arc<[Arc<dyn Provider>]>,
-    tasks: Tasks,
-    legacy: Followed,
-    modern: Followed,
-    metrics: Arc<Registry>,
-    stop: CancellationToken,
-}
-
-/// Parts that one set of providers hands on to the next.
-#[derive(Clone)]
-pub(super) struct Shared {
-    pub(super) tasks: Arc<TaskMemory>,
-    pub(super) metrics: Arc<Registry>,
-}
-
-impl Routes {
-    /// See `Router::start`.
-    pub(super) fn start(
-        providers: Vec<Arc<dyn Provider>>,
-        start_wait: Duration,
-        shared: &Shared,
-        events: &broadcast::Sender<Event>,
-        stop: CancellationToken,
-    ) -> Arc<Routes> {
-        let legacy = follow(&providers, Era::Legacy, start_wait, &stop);
-        let modern = follow(&providers, Era::Modern, start_wait, &stop);
-        for provider in &providers {
-            let (name, prefix): (Arc<str>, _) = (provider.name().into(), provider.prefix().map(Arc::from));
-            let (from, to) = (provider.events(), events.clone());
-            tokio::spawn(follow_events(prefix.clone(), from, to, stop.clone()));
-            provider.learn_names(Arc::new(ProviderNames { name, prefix, memory: shared.tasks.clone() }));
-        }
-        let providers: Arc<[_]> = providers.into();
-        let tasks = Tasks { memory: shared.tasks.clone(), providers: providers.clone() };
-        let routes = Arc::new(Routes {
-            providers,
-            tasks,
-            legacy,
-            modern,
-            metrics: shared.metrics.clone(),
-            stop: stop.clone(),
-        });
-        let named = routes.clone();
-        tokio::spawn(stop.run_until_cancelled_owned(async move {
-            let eras = [Era::Legacy, Era::Modern];
-            join_all(eras.map(|era| named.started(era))).await;
-            warn_of_names(&eras.map(|era| named.catalog(era)));
-        }));
-        routes
-    }
-
-    /// Ends the tasks that follow the providers; requests go on.
-    pub(super) fn retire(&self) {
-        self.stop.cancel();
-    }
-
-    /// The merged catalog of `era` now, names as clients see them.
-    #[must_use]
-    pub fn catalog(&self, era: Era) -> Arc<Catalog> {
-        self.merged(era).catalog.clone()
-    }
-
-    pub(super) fn followed(&self, era: Era) -> &Followed {
-        match era {
-            Era::Legacy => &self.legacy,
-            Era::Modern => &self.modern,
-        }
-    }
-
-    /// Whether the lists of `era` are whole: the first starts of all providers are over, or took too long.
-    #[must_use]
-    pub fn has_started(&self, era: Era) -> bool {
-        self.followed(era).has_started.initialized()
-    }
-
-    /// Waits until [`Routes::has_started`].
-    pub async fn started(&self, era: Era) {
-        self.followed(era).has_started.wait().await;
-    }
-
-    /// Forwards a client's notification to every provider.
-    pub fn notify(&self, notification: &Notification, caller: &Caller) {
-        for provider in &*self.providers {
-            provider.notify(notification, caller);
-        }
-    }
-
-    /// Notifies every provider that a legacy session has ended.
-    pub fn session_ended(&self, session_key: &str) {
-        for provider in &*self.providers {
-            provider.session_ended(session_key);
-        }
-        self.tasks.session_ended(session_key);
-    }
-
-    /// The task for which a modern listener gives the id `id`; `None` if it belongs to another client or does
-    /// not exist.
-    #[must_use]
-    pub fn task(&self, caller: &Caller, id: &str) -> Option<TaskName> {
-        self.tasks.name(caller, id)
-    }
-
-    /// The params of a notification about `task` as this caller may see them.
-    #[must_use]
-    pub fn task_params(&self, caller: &Caller, task: &TaskName, params: &RawJson) -> RawObject {
-        self.tasks.params_for(caller, task, params)
-    }
-
-    /// The parameters of `tool` that modern clients repeat in headers.
-    #[must_use]
-    pub fn header_params(&self, era: Era, tool: &str) -> Vec<HeaderParam> {
-        self.merged(era).header_params(tool)
-    }
-
-    /// The requested page of the list `kind`, completed by `stamp` if the list is new.
-    ///
-    /// # Errors
-    /// -32602 for a cursor that the node did not issue.
-    pub fn page(
-        &self,
-        era: Era,
-        kind: ListKind,
-        params: &RawObject,
-        stamp: impl FnOnce(RawJson) -> RawJson,
-    ) -> Result<RawJson, RpcError> {
-        let cursor = params.read::<String>("cursor");
-        let cursor = cursor.map_err(|error| RpcError::invalid_params(format!("cursor: {error}")))?;
-        self.merged(era).page(kind, cursor.as_deref(), stamp)
-    }
-
-    /// Lets the provider serve that the request names; lists are not served but are [`Routes::page`]s.
+impl Resolved {
+    /// Lets the target serve `request`, which is the one that was resolved.
     ///
     /// # Errors
     /// The provider's own error; -32602 for an unknown tool, prompt or task; the era's "resource not found";
     /// -32601 for an unknown method.
     pub fn serve<'a>(
-        self: Arc<Self>,
+        &'a self,
         request: &'a Request,
         caller: &'a Caller,
         responder: &'a Responder,
     ) -> Served<'a> {
         Box::pin(async move {
-            let mut merged = self.merged(caller.era());
-            if !self.has_started(caller.era()) && !is_listed(&merged, request) {
-                self.started(caller.era()).await;
-                merged = self.merged(caller.era());
-            }
-            let routed = RoutedRequest { merged: &merged, request, caller, responder };
-            let result = match request.method.routing() {
-                Routing::Name(kind) => self.resolve_name(&routed, kind).await,
-                Routing::Uri => Box::pin(self.resolve_uri(&routed)).await,
-                Routing::Reference => Box::pin(self.resolve_reference(&routed)).await,
-                Routing::All => Box::pin(self.to_all(&routed)).await,
-                Routing::Task => Box::pin(self.tasks.serve(&routed)).await,
-                Routing::List(_) | Routing::Edge => {
-                    Err(RpcError::method_not_found(caller.era(), &request.method))
+            let (routes, routed) =
+                (&self.routes, RoutedRequest { merged: &self.merged, request, caller, responder });
+            let result = match &self.target {
+                Target::Entry(route) => {
+                    let result = pin!(routes.forward(&routed, route));
+                    if route.kind == ListKind::Tools {
+                        routes.timed(&routed, route, result).await
+                    } else {
+                        result.await
+                    }
                 }
+                Target::Search { uri, by_prefix, others } => {
+                    let found = Box::pin(routes.search(&routed, by_prefix.as_deref(), others)).await;
+                    found.unwrap_or_else(|| Err(RpcError::resource_not_found(self.era, uri)))
+                }
+                Target::All => Box::pin(routes.to_all(&routed)).await,
+                Target::Task => Box::pin(routes.tasks.serve(&routed)).await,
+                Target::Node => Err(RpcError::method_not_found(self.era, &request.method)),
+                Target::Unknown(error) => Err(RpcError::clone(error)),
             }?;
             Ok(match request.method.ttl_ms() {
-                Some(ttl_ms) if caller.era() == Era::Modern => add_cache_meta(&result, ttl_ms, "private"),
+                Some(ttl_ms) if self.era == Era::Modern => add_cache_meta(&result, ttl_ms, "private"),
                 _ => result,
             })
         })
     }
+}
 
-    fn merged(&self, era: Era) -> Arc<Merged> {
-        self.followed(era).merged.borrow().clone()
-    }
-
+impl Routes {
     /// Counts the time and the failures of a tool.
-    pub(super) async fn timed(&self, tool: &Route, result: impl Future<Output = CallResult>) -> CallResult {
+    async fn timed(
+        &self,
+        routed: &RoutedRequest<'_>,
+        tool: &Route,
+        result: impl Future<Output = CallResult>,
+    ) -> CallResult {
         let name = &*tool.exposed;
         let started_us = clock::monotonic_us();
         let result = result.await;
@@ -205,6 +82,7 @@ impl Routes {
         let is_error = result.as_ref().is_ok_and(is_tool_error);
         if is_error {
             self.metrics.add_to(Metric::RequestsFailed, TOOL_ERROR, 1);
+            routed.request.meta.span.iter().for_each(|span| span.fail(TOOL_ERROR.to_owned()));
         }
         if is_error || result.is_err() {
             self.metrics.add_to(Metric::ToolCallsFailed, name, 1);
@@ -214,10 +92,10 @@ impl Routes {
 
     async fn to_all(&self, routed: &RoutedRequest<'_>) -> CallResult {
         let capability = routed.request.method.capability().unwrap_or_default();
-        let offering = self.providers.iter().zip(&routed.merged.capabilities);
+        let offering = self.providers.iter().enumerate().zip(&routed.merged.capabilities);
         let offering = offering.filter(|(_, capabilities)| capabilities.0.get(capability).is_some());
-        let told = join_all(offering.map(|(provider, _)| async {
-            if let Err(error) = provider.serve(routed.request, routed.caller, routed.responder).await {
+        let told = join_all(offering.map(|((index, provider), _)| async move {
+            if let Err(error) = self.call(routed, index, Cow::Borrowed(routed.request)).await {
                 let method = &*routed.request.method;
                 tracing::debug!(provider = provider.name(), error = ?error.message, method, "refused");
             }
@@ -227,39 +105,70 @@ impl Routes {
         Ok(RawObject::new().to_raw())
     }
 
-    pub(super) async fn call(
+    /// The first response about a resource that is not "not found".
+    async fn search(
         &self,
         routed: &RoutedRequest<'_>,
-        index: usize,
-        request: &Request,
-    ) -> CallResult {
-        let result = self.providers[index].serve(request, routed.caller, routed.responder).await?;
-        Ok(self.tasks.expose(routed, index, with_links(self.providers[index].prefix(), result)))
+        by_prefix: Option<&Route>,
+        others: &[Arc<Route>],
+    ) -> Option<CallResult> {
+        if let Some(route) = by_prefix {
+            match self.forward(routed, route).await {
+                Err(error) if is_not_found(&error) => {}
+                response => return Some(response),
+            }
+        }
+        let mut calls: Vec<Served<'_>> = Vec::new();
+        for route in others {
+            calls.push(Box::pin(self.forward(routed, route)));
+        }
+        // A read goes to all at the same time, so that one that hangs delays no other. A subscription goes to
+        // one after the other, because it must not remain at the wrong provider.
+        let at_once = if routed.request.method == Method::ResourcesRead { READS_AT_ONCE } else { 1 };
+        let mut responses = futures_util::stream::iter(calls).buffer_unordered(at_once);
+        let mut failure = None;
+        while let Some(response) = responses.next().await {
+            match response {
+                Err(error) if is_not_found(&error) => {}
+                Err(error) => failure = failure.or(Some(Err(error))),
+                response => return Some(response),
+            }
+        }
+        failure
     }
 
-    pub(super) async fn forward(
-        &self,
-        routed: &RoutedRequest<'_>,
-        route: &Route,
-        member: &str,
-        exposed: &str,
-    ) -> CallResult {
-        let result = if *route.upstream_name == *exposed {
-            self.call(routed, route.provider, routed.request).await?
-        } else {
-            let mut request = routed.request.clone();
-            request.params.set(member, raw(&*route.upstream_name));
-            self.call(routed, route.provider, &request).await?
-        };
-        if routed.request.method != Method::ResourcesRead {
-            return Ok(result);
+    /// Sends the request with the name that `route` has at its provider.
+    async fn forward(&self, routed: &RoutedRequest<'_>, route: &Route) -> CallResult {
+        let (mut request, member) = (Cow::Borrowed(routed.request), route.kind.request_member());
+        let sent = routed.request.params.text(member);
+        if routed.request.method.routing() == Routing::Reference {
+            let mut reference = routed.request.params.object("ref").unwrap_or_default();
+            reference.set(member, raw(&*route.upstream_name));
+            request.to_mut().params.set("ref", reference.to_raw());
+        } else if sent.as_deref() != Some(&route.upstream_name) {
+            request.to_mut().params.set(member, raw(&*route.upstream_name));
         }
+        let result = self.call(routed, route.provider, request).await?;
+        let Some(sent) = sent.filter(|_| routed.request.method == Method::ResourcesRead) else {
+            return Ok(result);
+        };
         let prefix = self.providers[route.provider].prefix();
         let usual = prefix.map_or_else(
             || route.upstream_name.to_string(),
             |prefix| exposed_uri(prefix, &route.upstream_name),
         );
-        Ok(if *usual == *exposed { result } else { expose_contents(&result, &usual, exposed) })
+        Ok(if usual == sent { result } else { expose_contents(&result, &usual, &sent) })
+    }
+
+    async fn call(
+        &self,
+        routed: &RoutedRequest<'_>,
+        index: usize,
+        mut request: Cow<'_, Request>,
+    ) -> CallResult {
+        self.tasks.open_related(routed.caller, index, &mut request)?;
+        let result = self.providers[index].serve(&request, routed.caller, routed.responder).await?;
+        Ok(self.tasks.expose(routed, index, with_links(self.providers[index].prefix(), result)))
     }
 }
 
@@ -277,28 +186,20 @@ fn expose_contents(result: &RawJson, usual: &str, exposed: &str) -> RawJson {
     members.to_raw()
 }
 
-/// Whether the lists have the target of `request`, or it needs none.
-fn is_listed(merged: &Merged, request: &Request) -> bool {
-    let has = |kind, member| {
-        request.params.text(member).is_some_and(|target| merged.route(kind, &target).is_some())
-    };
-    match request.method.routing() {
-        Routing::Name(kind) => has(kind, "name"),
-        Routing::Uri => has(ListKind::Resources, "uri"),
-        Routing::Reference => false,
-        Routing::All | Routing::Task | Routing::List(_) | Routing::Edge => true,
-    }
+fn is_not_found(error: &RpcError) -> bool {
+    [code::RESOURCE_NOT_FOUND_LEGACY, code::INVALID_PARAMS, code::METHOD_NOT_FOUND].contains(&error.code)
 }
 
 #[cfg(test)]
 mod tests {
     use std::collections::BTreeMap;
 
-    use tokio::sync::watch;
+    use tokio::sync::{broadcast, watch};
+    use tokio_util::sync::CancellationToken;
 
     use super::super::{Router, TaskKey};
     use super::*;
-    use crate::mcp::{Item, LEGACY_LATEST, List, Message, parse};
+    use crate::mcp::{Catalog, Event, Item, LEGACY_LATEST, List, Message, Notification, Provider, parse};
 
     /// Responds to each request with its own content, so that a test sees what arrived.
     struct Mirror {
@@ -369,7 +270,7 @@ mod tests {
     fn caller() -> Caller {
         Caller {
             version: LEGACY_LATEST,
-            principal: crate::mcp::ANONYMOUS.into(),
+            principal: crate::auth::Principal::ANONYMOUS,
             address: std::net::Ipv4Addr::LOCALHOST.into(),
             capabilities: Arc::default(),
             client_info: None,
@@ -382,7 +283,11 @@ mod tests {
         let text = format!(r#"{{"jsonrpc":"2.0","id":1,"method":"{method}","params":{params}}}"#);
         let Ok(Message::Request(request)) = parse(text.to_owned()) else { panic!("no request: {text}") };
         let (responder, _frames) = Responder::new(None, CancellationToken::new());
-        let response = router.routes().serve(&request, &caller(), &responder).await;
+        let response = router
+            .routes()
+            .resolve(caller().era(), Some(&request))
+            .serve(&request, &caller(), &responder)
+            .await;
         response.map(|result| result.get().to_owned()).map_err(|error| error.code)
     }
 
@@ -406,7 +311,8 @@ mod tests {
         assert_eq!(call(&router, "tools/call", "{}").await, Err(-32602));
         assert_eq!(call(&router, "nonsense", "{}").await, Err(-32601));
         let cursor = RawObject::parse(r#"{"cursor":7}"#).unwrap();
-        let refused = router.routes().page(Era::Legacy, ListKind::Tools, &cursor, |result| result);
+        let refused =
+            router.routes().resolve(Era::Legacy, None).page(ListKind::Tools, &cursor, |result| result);
         assert_eq!(refused.unwrap_err().code, -32602);
     }
 

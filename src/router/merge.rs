@@ -6,7 +6,7 @@ use std::sync::{Arc, OnceLock};
 use serde_json::{Value, json};
 
 use super::listing::Pages;
-use super::names::{prefixed, separator};
+use super::names::prefixed;
 use crate::mcp::{
     Catalog, HeaderParam, Item, List, ListKind, RawJson, RawObject, RpcError, ServerCapabilities,
     TASKS_EXTENSION, header_params, raw,
@@ -14,21 +14,36 @@ use crate::mcp::{
 use crate::telemetry::metrics::Histogram;
 
 /// Target of a name: the index of its provider, and the provider's own name.
-#[derive(Clone, Debug)]
+#[derive(Debug)]
 pub(super) struct Route {
+    pub(super) kind: ListKind,
     pub(super) provider: usize,
     pub(super) upstream_name: Arc<str>,
     /// The name in the list that clients see.
     pub(super) exposed: Arc<str>,
+    /// The parameters of a tool that headers repeat.
+    pub(super) header_params: Vec<HeaderParam>,
     /// Times of the tool, found at its first call.
     pub(super) durations: OnceLock<Arc<Histogram>>,
 }
 
 impl Route {
     /// The route to a name that is not in any list.
-    pub(super) fn unlisted(provider: usize, upstream_name: &str) -> Route {
-        let upstream_name: Arc<str> = upstream_name.into();
-        Route { provider, exposed: upstream_name.clone(), upstream_name, durations: OnceLock::new() }
+    pub(super) fn unlisted(
+        kind: ListKind,
+        provider: usize,
+        upstream_name: &str,
+        exposed: &str,
+    ) -> Arc<Route> {
+        let (upstream_name, exposed) = (upstream_name.into(), exposed.into());
+        Arc::new(Route {
+            kind,
+            provider,
+            upstream_name,
+            exposed,
+            header_params: Vec::new(),
+            durations: OnceLock::new(),
+        })
     }
 }
 
@@ -49,7 +64,6 @@ pub(super) struct Merged {
     pub(super) capabilities: Vec<ServerCapabilities>,
     /// By list, in the order of its kinds.
     routes: [ListRoutes; 4],
-    headers: HashMap<Arc<str>, Vec<HeaderParam>>,
     pages: [Pages; 4],
 }
 
@@ -57,8 +71,6 @@ impl Merged {
     /// Merges `sources`, in their order. Of two entries with the same name, the first is shown.
     pub(super) fn of(sources: &[CatalogSource]) -> Merged {
         let [tools, prompts, resources, templates] = ListKind::ALL.map(|kind| merge_list(sources, kind));
-        let annotated = tools.0.items.iter().map(|item| (item.key.clone(), header_params(&item.raw)));
-        let headers = annotated.filter(|(_, params)| !params.is_empty()).collect();
         let routes = [tools.1, prompts.1, resources.1, templates.1];
         let catalog = Catalog {
             capabilities: merge_capabilities(sources),
@@ -75,7 +87,6 @@ impl Merged {
             prefixes: sources.iter().map(|source| source.prefix.clone()).collect(),
             capabilities: sources.iter().map(|source| source.catalog.capabilities.clone()).collect(),
             routes,
-            headers,
             pages,
         }
     }
@@ -96,12 +107,12 @@ impl Merged {
     /// Target of `name` in the list `kind`. Clients keep names from before an upstream was added or removed.
     /// So beside the names that are shown, an upstream's own name leads to it if no other has the same, and a
     /// name with the usual prefix leads to an upstream that is shown without one.
-    pub(super) fn route(&self, kind: ListKind, name: &str) -> Option<&Route> {
+    pub(super) fn route(&self, kind: ListKind, name: &str) -> Option<&Arc<Route>> {
         let routes = &self.routes[kind as usize];
         let alone =
             || routes.upstream_name.get(name).filter(|all| all.len() == 1).and_then(|all| all.first());
         let with_prefix = || {
-            let (upstream, upstream_name) = name.split_once(separator(kind))?;
+            let (upstream, upstream_name) = name.split_once(kind.separator())?;
             let is_meant =
                 |provider: usize| *self.names[provider] == *upstream && self.prefixes[provider].is_none();
             routes.exposed.get(upstream_name).filter(|route| is_meant(route.provider))
@@ -141,13 +152,8 @@ impl Merged {
     }
 
     /// The templates with their routes.
-    pub(super) fn templates(&self) -> impl Iterator<Item = (&Arc<str>, &Route)> {
+    pub(super) fn templates(&self) -> impl Iterator<Item = (&Arc<str>, &Arc<Route>)> {
         self.routes[ListKind::Templates as usize].exposed.iter()
-    }
-
-    /// The annotated parameters of `tool`.
-    pub(super) fn header_params(&self, tool: &str) -> Vec<HeaderParam> {
-        self.headers.get(tool).cloned().unwrap_or_default()
     }
 }
 
@@ -155,9 +161,9 @@ impl Merged {
 #[derive(Default)]
 struct ListRoutes {
     /// By the name that clients see.
-    exposed: HashMap<Arc<str>, Route>,
+    exposed: HashMap<Arc<str>, Arc<Route>>,
     /// By the own names of entries that are shown with a prefix.
-    upstream_name: HashMap<Arc<str>, Vec<Route>>,
+    upstream_name: HashMap<Arc<str>, Vec<Arc<Route>>>,
 }
 
 fn merge_list(sources: &[CatalogSource], kind: ListKind) -> (List, ListRoutes) {
@@ -170,9 +176,14 @@ fn merge_list(sources: &[CatalogSource], kind: ListKind) -> (List, ListRoutes) {
                 Some(prefix) => renamed(kind, prefix, item),
                 None => item.clone(),
             };
-            let upstream_name = item.key.clone();
-            let route =
-                Route { provider, upstream_name, exposed: exposed.key.clone(), durations: OnceLock::new() };
+            let route = Arc::new(Route {
+                kind,
+                provider,
+                upstream_name: item.key.clone(),
+                exposed: exposed.key.clone(),
+                header_params: if kind == ListKind::Tools { header_params(&item.raw) } else { Vec::new() },
+                durations: OnceLock::new(),
+            });
             if routes.exposed.contains_key(&exposed.key) {
                 continue;
             }

@@ -18,6 +18,7 @@ mod resolve;
 mod rewrite;
 #[allow(clippy::module_inception, reason = "it is the noun of the module")]
 mod router;
+mod routes;
 mod task_ids;
 mod task_key;
 mod task_list;
@@ -25,6 +26,7 @@ mod task_memory;
 #[cfg(test)]
 mod task_tests;
 
-pub use dispatch::Routes;
+pub use resolve::Resolved;
 pub use router::Router;
+pub use routes::Routes;
 pub use task_key::TaskKey;

@@ -11,18 +11,10 @@ use crate::mcp::{Catalog, ListKind};
 /// Longest name of a tool that the APIs of models take.
 const MODEL_NAME_MAX: usize = 64;
 
-/// Text between a prefix and a provider's own name.
-pub(super) fn separator(kind: ListKind) -> &'static str {
-    match kind {
-        ListKind::Tools | ListKind::Prompts => "__",
-        ListKind::Resources | ListKind::Templates => "+",
-    }
-}
-
 /// The name of a provider's entry as clients see it.
 #[must_use]
 pub(super) fn prefixed(kind: ListKind, prefix: &str, upstream_name: &str) -> String {
-    format!("{prefix}{}{upstream_name}", separator(kind))
+    format!("{prefix}{}{upstream_name}", kind.separator())
 }
 
 /// Whether the APIs of models take `name` for a tool: letters, digits, `_` and `-`, at most 64.

@@ -5,7 +5,7 @@
 
 use std::sync::Arc;
 
-use crate::mcp::{ANONYMOUS, Caller};
+use crate::mcp::Caller;
 
 /// One owner of tasks.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
@@ -16,7 +16,7 @@ impl Owner {
     pub(super) fn of(caller: &Caller) -> Owner {
         match &caller.session {
             Some(session) => Owner::session(session.key()),
-            None if *caller.principal == *ANONYMOUS => Owner("".into()),
+            None if caller.principal.is_anonymous() => Owner("".into()),
             None => Owner(format!("principal {}", caller.principal).into()),
         }
     }

@@ -1,109 +1,126 @@
-//! Name resolution: from the tool name, prompt name, URI or reference in a request to its provider.
+//! Name resolution: from the tool name, prompt name, URI or reference in a request to its upstream and the
+//! name there. It happens once for each request; everything that decides about the request uses the result.
 
-use std::pin::pin;
+use std::sync::Arc;
 
-use futures_util::StreamExt;
-
-use super::dispatch::Routes;
 use super::merge::{Merged, Route};
 use super::names::prefixed;
-use super::request::RoutedRequest;
-use super::rewrite::exposed_uri;
-use crate::mcp::{CallResult, ListKind, Method, RpcError, Served, code, raw};
+use super::routes::Routes;
+use crate::mcp::{
+    Catalog, Era, HeaderParam, ListKind, Method, RawJson, RawObject, Request, ResolvedName, Routing, RpcError,
+};
 
-/// Upstreams that are asked at the same time for a resource that none of them lists.
-const READS_AT_ONCE: usize = 32;
+/// The target of one message, with the routes and the lists in which it was found.
+pub struct Resolved {
+    pub(super) routes: Arc<Routes>,
+    pub(super) merged: Arc<Merged>,
+    pub(super) era: Era,
+    pub(super) target: Target,
+}
+
+/// Who serves a message.
+pub(super) enum Target {
+    /// The node itself.
+    Node,
+    /// Every provider with the capability.
+    All,
+    /// The provider that the sealed id of a task names, or all that have tasks.
+    Task,
+    /// The provider of this entry.
+    Entry(Arc<Route>),
+    /// One of the providers that may have an unlisted resource: the one with its prefix, then the others.
+    Search { uri: Arc<str>, by_prefix: Option<Arc<Route>>, others: Vec<Arc<Route>> },
+    /// Nobody; the client gets this error.
+    Unknown(Box<RpcError>),
+}
 
 impl Routes {
-    /// Resolves the name of a tool or prompt, and forwards the request to its provider.
-    pub(super) async fn resolve_name(&self, routed: &RoutedRequest<'_>, kind: ListKind) -> CallResult {
-        let name = routed.request.params.required("name")?;
-        if let Some(route) = routed.merged.route(kind, &name) {
-            let result = pin!(self.forward(routed, route, "name", &name));
-            return if kind == ListKind::Tools { self.timed(route, result).await } else { result.await };
+    /// Finds the target of `request` in the lists as they are now, or the node for another message.
+    #[must_use]
+    pub fn resolve(self: Arc<Self>, era: Era, request: Option<&Request>) -> Resolved {
+        let merged = self.merged(era);
+        let target = request.map_or(Ok(Target::Node), |request| self.target(&merged, request));
+        let target = target.unwrap_or_else(|error| Target::Unknown(Box::new(error)));
+        Resolved { routes: self, merged, era, target }
+    }
+
+    /// Whether `request` has to wait for [`Routes::started`], because an upstream that starts may change its
+    /// response. Many clients ask for lists, and for what the node says of itself, only once.
+    #[must_use]
+    pub fn must_wait(&self, era: Era, request: &Request) -> bool {
+        if self.has_started(era) {
+            return false;
+        }
+        let (method, merged) = (&request.method, self.merged(era));
+        matches!(method.routing(), Routing::List(_))
+            || matches!(method, Method::Initialize | Method::Discover)
+            || !self.target(&merged, request).is_ok_and(|target| is_listed(&merged, &target))
+    }
+
+    fn target(&self, merged: &Merged, request: &Request) -> Result<Target, RpcError> {
+        let params = &request.params;
+        Ok(match request.method.routing() {
+            Routing::Edge | Routing::List(_) => Target::Node,
+            Routing::All => Target::All,
+            Routing::Task => Target::Task,
+            Routing::Name(kind) => Target::Entry(self.by_name(merged, kind, &params.required("name")?)?),
+            Routing::Uri => self.by_uri(merged, &params.required("uri")?),
+            Routing::Reference => Target::Entry(by_reference(merged, params)?),
+        })
+    }
+
+    fn by_name(&self, merged: &Merged, kind: ListKind, name: &str) -> Result<Arc<Route>, RpcError> {
+        if let Some(route) = merged.route(kind, name) {
+            return Ok(route.clone());
         }
         // An upstream that has not listed its tools yet returns its own state.
         let not_listed = || self.providers.iter().enumerate().filter(|(_, provider)| !provider.is_listed());
         for (index, provider) in not_listed() {
-            let upstream_name =
-                provider.prefix().and_then(|prefix| name.strip_prefix(&prefixed(kind, prefix, "")));
-            if let Some(upstream_name) = upstream_name {
-                let route = Route::unlisted(index, upstream_name);
-                return self.forward(routed, &route, "name", &name).await;
+            if let Some(own) =
+                provider.prefix().and_then(|prefix| name.strip_prefix(&prefixed(kind, prefix, "")))
+            {
+                return Ok(Route::unlisted(kind, index, own, name));
             }
         }
-        let noun = kind.noun();
+        let unknown = unknown(kind, name);
         if let Some((_, provider)) = not_listed().next() {
-            let upstream = provider.name();
+            let (unknown, upstream) = (unknown.message, provider.name());
             let text = format!(
-                "unknown {noun} {name:?}; upstream {upstream:?} may have it, but is still starting or down \
-                 (erlmcp-node upstream list)"
+                "{unknown}; upstream {upstream:?} may have it, but is still starting or down (erlmcp-node \
+                 upstream list)"
             );
             let data = serde_json::json!({ "upstream": upstream, "mayHaveRun": false });
             return Err(RpcError::internal(text).with_data(&data));
         }
-        Err(match routed.merged.exposed_for(kind, &name).as_slice() {
-            [] => RpcError::invalid_params(format!("unknown {noun} {name:?}")),
+        Err(match merged.exposed_for(kind, name).as_slice() {
+            [] => unknown,
             all => RpcError::invalid_params(format!(
-                "{noun} {name:?} exists at several upstreams; use one of: {}",
+                "{} {name:?} exists at several upstreams; use one of: {}",
+                kind.noun(),
                 all.join(", ")
             )),
         })
     }
 
-    /// First by the list, then by the templates, then by asking the providers that have resources, because
-    /// they may have unlisted ones.
-    pub(super) async fn resolve_uri(&self, routed: &RoutedRequest<'_>) -> CallResult {
-        let uri = routed.request.params.required("uri")?;
-        if let Some(route) = routed.merged.route(ListKind::Resources, &uri) {
-            return self.forward(routed, route, "uri", &uri).await;
-        }
-        if let Some(route) = self.by_template(routed.merged, &uri) {
-            return self.forward(routed, &route, "uri", &uri).await;
+    /// First by the list, then by the templates. Otherwise any provider with resources may have it.
+    fn by_uri(&self, merged: &Merged, uri: &str) -> Target {
+        let kind = ListKind::Resources;
+        if let Some(route) = merged.route(kind, uri).cloned().or_else(|| self.by_template(merged, uri)) {
+            return Target::Entry(route);
         }
         // An unlisted one from a result. Another provider may have URIs that begin like this.
-        if let Some(route) = self.by_prefix(&uri) {
-            match self.forward(routed, &route, "uri", &uri).await {
-                Err(error) if is_not_found(&error) => {}
-                response => return response,
-            }
-        }
-        let capabilities =
-            |provider: &usize| routed.merged.capabilities[*provider].0.get("resources").is_some();
-        let offering: Vec<usize> = (0..routed.merged.capabilities.len()).filter(capabilities).collect();
-        let mut calls: Vec<Served<'_>> = Vec::new();
-        for provider in offering {
-            calls.push(Box::pin(self.unlisted(routed, provider, &uri)));
-        }
-        // A read goes to all at the same time, so that one that hangs delays no other. A subscription goes to
-        // one after the other, because it must not remain at the wrong provider.
-        let at_once = if routed.request.method == Method::ResourcesRead { READS_AT_ONCE } else { 1 };
-        let mut responses = futures_util::stream::iter(calls).buffer_unordered(at_once);
-        let mut failure = None;
-        while let Some(response) = responses.next().await {
-            match response {
-                Err(error) if is_not_found(&error) => {}
-                Err(error) => failure = failure.or(Some(error)),
-                response => return response,
-            }
-        }
-        Err(failure.unwrap_or_else(|| RpcError::resource_not_found(routed.caller.era(), &uri)))
-    }
-
-    async fn unlisted(&self, routed: &RoutedRequest<'_>, provider: usize, uri: &str) -> CallResult {
-        self.forward(routed, &Route::unlisted(provider, uri), "uri", uri).await
-    }
-
-    /// The provider whose prefix `uri` has.
-    fn by_prefix(&self, uri: &str) -> Option<Route> {
-        self.providers.iter().enumerate().find_map(|(index, provider)| {
-            let upstream_name = uri.strip_prefix(&exposed_uri(provider.prefix()?, ""))?;
-            Some(Route::unlisted(index, upstream_name))
-        })
+        let by_prefix = self.providers.iter().enumerate().find_map(|(index, provider)| {
+            let own = uri.strip_prefix(&prefixed(kind, provider.prefix()?, ""))?;
+            Some(Route::unlisted(kind, index, own, uri))
+        });
+        let offering =
+            merged.capabilities.iter().enumerate().filter(|(_, has)| has.0.get("resources").is_some());
+        let others = offering.map(|(index, _)| Route::unlisted(kind, index, uri, uri)).collect();
+        Target::Search { uri: uri.into(), by_prefix, others }
     }
 
     /// The template whose literal ends match `uri`; the longest start wins.
-    fn by_template(&self, merged: &Merged, uri: &str) -> Option<Route> {
+    fn by_template(&self, merged: &Merged, uri: &str) -> Option<Arc<Route>> {
         let fits = merged.templates().filter_map(|(template, route)| {
             let (start, _) = template.split_once('{')?;
             let (_, end) = template.rsplit_once('}')?;
@@ -115,32 +132,118 @@ impl Routes {
         let prefix = prefix.map(|prefix| prefixed(ListKind::Templates, prefix, "")).unwrap_or_default();
         let is_prefixed = **template != *route.upstream_name && uri.starts_with(&prefix);
         let upstream_name = if is_prefixed { &uri[prefix.len()..] } else { uri };
-        Some(Route::unlisted(route.provider, upstream_name))
-    }
-
-    pub(super) async fn resolve_reference(&self, routed: &RoutedRequest<'_>) -> CallResult {
-        let reference = routed.request.params.object("ref");
-        let reference =
-            reference.ok_or_else(|| RpcError::invalid_params("params.ref is missing or not an object"))?;
-        let (kind, member) = match reference.text("type").as_deref() {
-            Some("ref/prompt") => (ListKind::Prompts, "name"),
-            Some("ref/resource") => (ListKind::Templates, "uri"),
-            _ => return Err(RpcError::invalid_params("params.ref.type must be ref/prompt or ref/resource")),
-        };
-        let name = reference.required(member)?;
-        let route =
-            routed.merged.route(kind, &name).or_else(|| routed.merged.route(ListKind::Resources, &name));
-        let Some(route) = route else {
-            return Err(RpcError::invalid_params(format!("params.ref names an unknown {member} {name:?}")));
-        };
-        let mut renamed = reference.clone();
-        renamed.set(member, raw(&*route.upstream_name));
-        let mut request = routed.request.clone();
-        request.params.set("ref", renamed.to_raw());
-        self.call(routed, route.provider, &request).await
+        Some(Route::unlisted(ListKind::Resources, route.provider, upstream_name, uri))
     }
 }
 
-fn is_not_found(error: &RpcError) -> bool {
-    [code::RESOURCE_NOT_FOUND_LEGACY, code::INVALID_PARAMS, code::METHOD_NOT_FOUND].contains(&error.code)
+fn by_reference(merged: &Merged, params: &RawObject) -> Result<Arc<Route>, RpcError> {
+    let reference = params.object("ref");
+    let reference =
+        reference.ok_or_else(|| RpcError::invalid_params("params.ref is missing or not an object"))?;
+    let (kind, member) = match reference.text("type").as_deref() {
+        Some("ref/prompt") => (ListKind::Prompts, "name"),
+        Some("ref/resource") => (ListKind::Templates, "uri"),
+        _ => return Err(RpcError::invalid_params("params.ref.type must be ref/prompt or ref/resource")),
+    };
+    let name = reference.required(member)?;
+    let resource = || merged.route(ListKind::Resources, &name).filter(|_| kind == ListKind::Templates);
+    let route = merged.route(kind, &name).or_else(resource).cloned();
+    route.ok_or_else(|| RpcError::invalid_params(format!("params.ref names an unknown {member} {name:?}")))
+}
+
+/// Whether the lists have `target`, or it needs none.
+fn is_listed(merged: &Merged, target: &Target) -> bool {
+    match target {
+        Target::Node | Target::All | Target::Task => true,
+        Target::Entry(route) => merged.route(route.kind, &route.exposed).is_some(),
+        Target::Search { .. } | Target::Unknown(_) => false,
+    }
+}
+
+fn unknown(kind: ListKind, name: &str) -> RpcError {
+    RpcError::invalid_params(format!("unknown {} {name:?}", kind.noun()))
+}
+
+impl Resolved {
+    /// The merged catalog, names as clients see them.
+    #[must_use]
+    pub fn catalog(&self) -> &Arc<Catalog> {
+        &self.merged.catalog
+    }
+
+    /// The routes in which it was resolved.
+    #[must_use]
+    pub fn routes(&self) -> &Arc<Routes> {
+        &self.routes
+    }
+
+    /// The tool, prompt or resource, and the name that clients see for it; `None` unless it is exactly one.
+    #[must_use]
+    pub fn name(&self) -> Option<(ResolvedName<'_>, &str)> {
+        let Target::Entry(route) = &self.target else { return None };
+        let provider = &self.routes.providers[route.provider];
+        let (upstream, prefix) = (provider.name(), provider.prefix());
+        Some((
+            ResolvedName { kind: route.kind, upstream, prefix, name: &route.upstream_name },
+            &route.exposed,
+        ))
+    }
+
+    /// The URI of the resource, also if its upstream is not known yet.
+    #[must_use]
+    pub fn uri(&self) -> Option<&str> {
+        match &self.target {
+            Target::Entry(route) if route.kind == ListKind::Resources => Some(&route.exposed),
+            Target::Search { uri, .. } => Some(uri),
+            _ => None,
+        }
+    }
+
+    /// The parameters of the tool that modern clients repeat in headers.
+    #[must_use]
+    pub fn header_params(&self) -> &[HeaderParam] {
+        if let Target::Entry(route) = &self.target { &route.header_params } else { &[] }
+    }
+
+    /// Whether `request` continues a call that is suspended at its provider, and so begins no new one.
+    #[must_use]
+    pub fn resumes(&self, request: &Request) -> bool {
+        matches!(&self.target, Target::Entry(route) if self.routes.providers[route.provider].resumes(request))
+    }
+
+    /// Drops each target that its provider hides. For the client it then does not exist.
+    pub fn drop_hidden(&mut self) {
+        let providers = &self.routes.providers;
+        let is_hidden =
+            |route: &Arc<Route>| providers[route.provider].hides(route.kind, &route.upstream_name);
+        match &mut self.target {
+            Target::Entry(route) if is_hidden(route) => {
+                self.target = Target::Unknown(Box::new(match route.kind {
+                    ListKind::Resources => RpcError::resource_not_found(self.era, &route.exposed),
+                    kind => unknown(kind, &route.exposed),
+                }));
+            }
+            Target::Search { by_prefix, others, .. } => {
+                // A URI that its own upstream hides goes to no other either.
+                let is_denied = by_prefix.take_if(|route| is_hidden(route)).is_some();
+                others.retain(|route| !is_denied && !is_hidden(route));
+            }
+            _ => {}
+        }
+    }
+
+    /// The requested page of the list `kind`, completed by `stamp` if the list is new.
+    ///
+    /// # Errors
+    /// -32602 for a cursor that the node did not issue.
+    pub fn page(
+        &self,
+        kind: ListKind,
+        params: &RawObject,
+        stamp: impl FnOnce(RawJson) -> RawJson,
+    ) -> Result<RawJson, RpcError> {
+        let cursor = params.read::<String>("cursor");
+        let cursor = cursor.map_err(|error| RpcError::invalid_params(format!("cursor: {error}")))?;
+        self.merged.page(kind, cursor.as_deref(), stamp)
+    }
 }

@@ -9,7 +9,7 @@ use std::time::Duration;
 use tokio::sync::{broadcast, watch};
 use tokio_util::sync::CancellationToken;
 
-use super::dispatch::{Routes, Shared};
+use super::routes::{Routes, Shared};
 use super::task_key::TaskKey;
 use super::task_memory::TaskMemory;
 use crate::mcp::{Catalog, Era, Event, ListKind, Provider};
@@ -56,14 +56,15 @@ impl Router {
         Arc::new(Router { routes, legacy, modern, events, start_wait, shared, stop })
     }
 
-    /// Serves further requests by `providers`; the first of them are again the node's own.
-    pub fn replace(&self, providers: Vec<Arc<dyn Provider>>) {
+    /// Changes to `providers`. `publish` gets their routes before any client is notified of new lists.
+    pub fn replace(&self, providers: Vec<Arc<dyn Provider>>, publish: impl FnOnce(Arc<Routes>)) {
         let stop = self.stop.child_token();
         let next = Routes::start(providers, self.start_wait, &self.shared, &self.events, stop);
+        publish(next.clone());
         self.routes.send_replace(next).retire();
     }
 
-    /// The current set of providers. A request keeps it to its end.
+    /// The current set of providers. Requests take theirs from a snapshot.
     #[must_use]
     pub fn routes(&self) -> Arc<Routes> {
         self.routes.borrow().clone()

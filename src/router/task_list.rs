@@ -3,6 +3,8 @@
 //! One provider after the other; our cursor, sealed, names the provider and holds its own cursor. A provider
 //! that fails is left out rather than hiding the others' tasks.
 
+use std::borrow::Cow;
+
 use super::by_task::Tasks;
 use super::created::Mine;
 use super::listing::PAGE_ITEMS_MAX;
@@ -98,7 +100,9 @@ impl Tasks {
     }
 
     async fn call(&self, routed: &RoutedRequest<'_>, at: &At) -> Result<RawObject, RpcError> {
-        let mut request = routed.request.clone();
+        let mut request = Cow::Borrowed(routed.request);
+        self.open_related(routed.caller, at.index, &mut request)?;
+        let mut request = request.into_owned();
         request.params.remove("cursor");
         if let Some(cursor) = &at.cursor {
             request.params.set("cursor", raw(cursor));

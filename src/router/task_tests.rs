@@ -10,9 +10,9 @@ use tokio_util::sync::CancellationToken;
 
 use super::{Router, TaskKey};
 use crate::mcp::{
-    ANONYMOUS, Caller, Catalog, ClientCapabilities, Era, Event, Item, LEGACY_LATEST, List, ListKind,
-    LogLevel, MODERN_LATEST, Message, Notification, Provider, RawObject, Request, Responder, RpcError,
-    Served, ServerCapabilities, SessionPort, TaskName, parse, raw,
+    Caller, Catalog, ClientCapabilities, Era, Event, Item, LEGACY_LATEST, List, ListKind, LogLevel,
+    MODERN_LATEST, Message, Notification, Provider, RawObject, Request, Responder, RpcError, Served,
+    ServerCapabilities, SessionPort, TaskName, parse, raw,
 };
 
 const CAPABILITIES: &str = r#"{"tasks":{},"extensions":{"io.modelcontextprotocol/tasks":{}}}"#;
@@ -131,14 +131,15 @@ fn modern(principal: &str) -> Caller {
 }
 
 fn session(key: &'static str) -> Caller {
-    Caller { version: LEGACY_LATEST, session: Some(Arc::new(Session(key))), ..modern(ANONYMOUS) }
+    Caller { version: LEGACY_LATEST, session: Some(Arc::new(Session(key))), ..modern("anonymous") }
 }
 
 async fn call(router: &Router, caller: &Caller, method: &str, params: Value) -> Result<Value, RpcError> {
     let text = json!({"jsonrpc": "2.0", "id": 1, "method": method, "params": params}).to_string();
     let Ok(Message::Request(request)) = parse(text.to_owned()) else { panic!("no request: {text}") };
     let (responder, _frames) = Responder::new(None, CancellationToken::new());
-    let response = router.routes().serve(&request, caller, &responder).await;
+    let response =
+        router.routes().resolve(caller.era(), Some(&request)).serve(&request, caller, &responder).await;
     response.map(|result| serde_json::from_str(result.get()).unwrap())
 }
 
@@ -175,8 +176,8 @@ async fn only_its_owner_can_read_or_cancel_a_task() {
     let owners = [
         (session("a"), session("b")),
         (modern("alice"), modern("bob")),
-        (modern("alice"), modern(ANONYMOUS)),
-        (modern(ANONYMOUS), session("b")),
+        (modern("alice"), modern("anonymous")),
+        (modern("anonymous"), session("b")),
     ];
     for (n, (owner, other)) in owners.iter().enumerate() {
         let id = create(&one, owner, "work", &format!("task-{n}")).await;
@@ -213,7 +214,7 @@ async fn an_upstreams_own_id_reaches_no_upstream_and_one_that_looks_sealed_is_se
     let a = session("a");
     create(&router, &a, "work", "raw").await;
     assert_eq!(code(&router, &a, "tasks/get", "raw").await, -32602);
-    assert_eq!(code(&router, &modern(ANONYMOUS), "tasks/cancel", "raw").await, -32602);
+    assert_eq!(code(&router, &modern("anonymous"), "tasks/cancel", "raw").await, -32602);
     let foreign = create(&router, &session("b"), "work", "secret").await;
     let again = create(&router, &a, "work", &foreign).await;
     assert_ne!(again, foreign);
@@ -254,7 +255,7 @@ async fn a_list_shows_what_its_owner_created_over_all_providers_and_pages() {
 #[tokio::test]
 async fn a_client_without_an_identity_has_no_list() {
     let (router, _stop) = node(&[worker("up", "work")]);
-    let error = call(&router, &modern(ANONYMOUS), "tasks/list", json!({})).await.unwrap_err();
+    let error = call(&router, &modern("anonymous"), "tasks/list", json!({})).await.unwrap_err();
     assert_eq!(error.code, -32601, "2026-07-28 has no such method");
     assert!(error.message.contains("session or credentials"), "{error}");
     let legacy = Caller { session: None, ..session("a") };

@@ -1,11 +1,12 @@
-//! Bytes that sessions keep, for the whole node and for each address: descriptions of clients, URIs they
+//! Bytes that sessions keep, for the whole node and for each client: descriptions of clients, URIs they
 //! subscribe to, and events kept for replay.
 
-use std::net::IpAddr;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 
 use tokio::sync::Notify;
+
+use crate::auth::ClientKey;
 
 /// Above this fraction of the budget, sessions are ended to free memory.
 const HIGH: (usize, usize) = (15, 16);
@@ -20,10 +21,10 @@ pub(super) struct Budget {
     high: Notify,
 }
 
-/// Bytes kept by the sessions of one address, or of one IPv6 /64.
+/// Bytes kept by the sessions of one client.
 #[derive(Debug)]
 pub(super) struct HolderBytes {
-    pub(super) address: IpAddr,
+    pub(super) client: ClientKey,
     bytes: AtomicUsize,
 }
 
@@ -60,8 +61,8 @@ impl Budget {
 }
 
 impl HolderBytes {
-    pub(super) fn new(address: IpAddr) -> HolderBytes {
-        HolderBytes { address, bytes: AtomicUsize::new(0) }
+    pub(super) fn new(client: ClientKey) -> HolderBytes {
+        HolderBytes { client, bytes: AtomicUsize::new(0) }
     }
 
     pub(super) fn bytes(&self) -> usize {
@@ -74,8 +75,8 @@ impl Account {
         Account { budget, holder }
     }
 
-    pub(super) fn address(&self) -> IpAddr {
-        self.holder.address
+    pub(super) fn client(&self) -> ClientKey {
+        self.holder.client
     }
 
     pub(super) fn charge(&self, bytes: usize) {

@@ -1,13 +1,13 @@
-//! The sessions of each client address, in the order in which they are ended if sessions or memory run out:
-//! the address with the highest use loses its session that has been idle longest, never the new client.
+//! The sessions of each client, in the order in which they are ended if sessions or memory run out:
+//! the client with the highest use loses its session that has been idle longest, never the new client.
 
 use std::collections::{BTreeMap, BTreeSet, HashMap};
-use std::net::IpAddr;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
 use super::account::HolderBytes;
 use super::session::Session;
+use crate::auth::ClientKey;
 
 /// Sessions looked at before none is found that is idle: one with a stream or a running request stays.
 const LOOKED_AT_MAX: usize = 64;
@@ -21,26 +21,26 @@ pub enum Shortage {
     Bytes,
 }
 
-/// All sessions by address.
+/// All sessions by client.
 #[derive(Default)]
 pub(super) struct Holders {
-    by_address: HashMap<IpAddr, SessionsOfAddress>,
-    by_count: BTreeSet<(usize, IpAddr)>,
+    by_client: HashMap<ClientKey, SessionsOfClient>,
+    by_count: BTreeSet<(usize, ClientKey)>,
     next: u64,
 }
 
-/// The sessions of one address.
-struct SessionsOfAddress {
+/// The sessions of one client.
+struct SessionsOfClient {
     kept: Arc<HolderBytes>,
     /// Ordered by the last use, as far as it was checked, and then by age.
     queue: BTreeMap<(u64, u64), Arc<Session>>,
 }
 
 impl Holders {
-    /// The bytes of `address`.
-    pub(super) fn kept(&self, address: IpAddr) -> Arc<HolderBytes> {
-        let known = self.by_address.get(&address).map(|holder| holder.kept.clone());
-        known.unwrap_or_else(|| Arc::new(HolderBytes::new(address)))
+    /// The bytes of `client`.
+    pub(super) fn kept(&self, client: ClientKey) -> Arc<HolderBytes> {
+        let known = self.by_client.get(&client).map(|holder| holder.kept.clone());
+        known.unwrap_or_else(|| Arc::new(HolderBytes::new(client)))
     }
 
     /// The number of the next session.
@@ -50,43 +50,41 @@ impl Holders {
     }
 
     pub(super) fn insert(&mut self, session: Arc<Session>, kept: Arc<HolderBytes>) {
-        let address = kept.address;
+        let client = kept.client;
         let key = (session.position.queued_ms.load(Ordering::Relaxed), session.position.number);
-        let holder = self
-            .by_address
-            .entry(address)
-            .or_insert_with(|| SessionsOfAddress { kept, queue: BTreeMap::new() });
-        self.by_count.remove(&(holder.queue.len(), address));
+        let holder =
+            self.by_client.entry(client).or_insert_with(|| SessionsOfClient { kept, queue: BTreeMap::new() });
+        self.by_count.remove(&(holder.queue.len(), client));
         holder.queue.insert(key, session);
-        self.by_count.insert((holder.queue.len(), address));
+        self.by_count.insert((holder.queue.len(), client));
     }
 
     pub(super) fn remove(&mut self, session: &Session) {
-        let address = session.address();
-        let Some(holder) = self.by_address.get_mut(&address) else { return };
+        let client = session.client();
+        let Some(holder) = self.by_client.get_mut(&client) else { return };
         let count = holder.queue.len();
         let key = (session.position.queued_ms.load(Ordering::Relaxed), session.position.number);
         if holder.queue.remove(&key).is_none() {
             return;
         }
-        self.by_count.remove(&(count, address));
+        self.by_count.remove(&(count, client));
         if count == 1 {
-            self.by_address.remove(&address);
+            self.by_client.remove(&client);
         } else {
-            self.by_count.insert((count - 1, address));
+            self.by_count.insert((count - 1, client));
         }
     }
 
-    /// The session that has to go; `None` if the address that holds most has none that is idle.
+    /// The session that has to go; `None` if the client that holds most has none that is idle.
     pub(super) fn next_to_evict(&mut self, shortage: Shortage, now_ms: u64) -> Option<Arc<Session>> {
-        let address = match shortage {
+        let client = match shortage {
             Shortage::Sessions => self.by_count.last()?.1,
             Shortage::Bytes => {
-                let bytes = |holder: &SessionsOfAddress| holder.kept.bytes();
-                *self.by_address.iter().max_by_key(|(_, holder)| bytes(holder))?.0
+                let bytes = |holder: &SessionsOfClient| holder.kept.bytes();
+                *self.by_client.iter().max_by_key(|(_, holder)| bytes(holder))?.0
             }
         };
-        let holder = self.by_address.get_mut(&address)?;
+        let holder = self.by_client.get_mut(&client)?;
         for _ in 0..LOOKED_AT_MAX {
             let (key, session) = holder.queue.pop_first()?;
             // A busy session moves behind all that were used until now.
@@ -107,8 +105,8 @@ mod tests {
     use super::super::table::Sessions;
     use super::*;
     use crate::config::{self, ServiceConfig};
+    use crate::mcp::LEGACY_LATEST;
     use crate::mcp::refusal::Refusal;
-    use crate::mcp::{ANONYMOUS, LEGACY_LATEST};
     use crate::session::SessionParams;
 
     fn sessions(session: config::Session) -> Sessions {
@@ -117,7 +115,7 @@ mod tests {
 
     fn open(sessions: &Sessions, address: &str, bytes: usize, now_ms: u64) -> Result<Arc<Session>, Refusal> {
         let params = SessionParams {
-            principal: ANONYMOUS.into(),
+            principal: crate::auth::Principal::ANONYMOUS,
             version: LEGACY_LATEST,
             capabilities: Arc::default(),
             client_info: None,

@@ -19,6 +19,7 @@ use super::level::{LevelCounts, passes};
 use super::log::{After, EventId, LoggedEvent};
 use super::reader::{Reader, StreamGone};
 use super::streams::{OWN, Streams};
+use crate::auth::{ClientKey, Principal};
 use crate::config::ServiceConfig;
 use crate::mcp::refusal::Refusal;
 use crate::mcp::{ClientCapabilities, Held, Id, LogLevel, RawJson, ServerRequests, SessionPort, Version};
@@ -38,7 +39,7 @@ const REPLAY_KEEP_MS: u64 = 300_000;
 #[derive(Clone)]
 pub struct SessionParams {
     /// Owner of the session: only the same principal may use it.
-    pub principal: Arc<str>,
+    pub principal: Principal,
     /// The revision agreed on.
     pub version: Version,
     /// Server requests that the client takes.
@@ -51,7 +52,7 @@ pub struct SessionParams {
     pub address: IpAddr,
 }
 
-/// Position of a session among those of its address.
+/// Position of a session among those of its client.
 pub(super) struct QueuePosition {
     /// Last use as recorded in the queue; changed only together with the queue.
     pub(super) queued_ms: AtomicU64,
@@ -182,6 +183,12 @@ impl Session {
         Ok(RunningRequest { session: self.clone(), id: id.clone(), cancelled })
     }
 
+    /// Whether the request `id` runs and is not cancelled.
+    #[must_use]
+    pub fn is_running(&self, id: &Id) -> bool {
+        self.state.lock().running.get(id).is_some_and(|cancelled| !cancelled.is_cancelled())
+    }
+
     /// Cancels the request `id` if it runs.
     pub fn cancel(&self, id: &Id) {
         if let Some(cancelled) = self.state.lock().running.get(id) {
@@ -296,10 +303,10 @@ impl Session {
         }
     }
 
-    /// The address whose limit it counts for.
+    /// The client whose use it counts for.
     #[must_use]
-    pub fn address(&self) -> IpAddr {
-        self.account.address()
+    pub fn client(&self) -> ClientKey {
+        self.account.client()
     }
 
     /// When it was used last; `None` while it is busy.

@@ -229,7 +229,7 @@ mod tests {
 
     fn streams(bytes_max: usize, node_max: usize) -> (Streams, Arc<Budget>) {
         let budget = Budget::new(node_max);
-        let holder = Arc::new(HolderBytes::new([127, 0, 0, 1].into()));
+        let holder = Arc::new(HolderBytes::new(crate::auth::ClientKey::Address([127, 0, 0, 1].into())));
         (Streams::new(bytes_max, Account::new(budget.clone(), holder)), budget)
     }
 

@@ -13,9 +13,8 @@ use super::eviction::{Holders, Shortage};
 use super::id::{ID_LENGTH_MAX, mint};
 use super::level::LevelCounts;
 use super::session::{Session, SessionParams};
-use crate::auth::client_address::address_block;
+use crate::auth::{ClientKey, Principal};
 use crate::config::ServiceConfig;
-use crate::mcp::ANONYMOUS;
 use crate::mcp::refusal::Refusal;
 
 /// Parts of the table, each with its own lock.
@@ -39,7 +38,7 @@ pub struct Sessions {
 #[derive(Default)]
 struct Counts {
     all: usize,
-    by_principal: HashMap<Arc<str>, usize>,
+    by_principal: HashMap<Principal, usize>,
     holders: Holders,
 }
 
@@ -74,13 +73,15 @@ impl Sessions {
                 return Err(Refusal::SessionBytesFull);
             }
             let of_principal = counts.by_principal.entry(params.principal.clone()).or_default();
-            if *of_principal >= limits.per_principal_max as usize && &*params.principal != ANONYMOUS {
+            if *of_principal >= limits.per_principal_max as usize && !params.principal.is_anonymous() {
                 return Err(Refusal::PrincipalSessionsFull);
             }
             *of_principal += 1;
             counts.all += 1;
-            let (number, kept) =
-                (counts.holders.number(), counts.holders.kept(address_block(params.address)));
+            let (number, kept) = (
+                counts.holders.number(),
+                counts.holders.kept(ClientKey::of(&params.principal, params.address)),
+            );
             let account = Account::new(self.budget.clone(), kept.clone());
             let (id, config) = (mint(self.node_id), self.config.clone());
             let shared = (self.tasks.clone(), self.levels.clone());
@@ -92,8 +93,8 @@ impl Sessions {
         Ok(session)
     }
 
-    /// The session to end if slots or memory run out: of the address with the highest use, the one that has
-    /// been idle longest. `None` if no session of that address is idle.
+    /// The session to end if slots or memory run out: of the client with the highest use, the one that has
+    /// been idle longest. `None` if no session of that client is idle.
     #[must_use]
     pub fn next_to_evict(&self, shortage: Shortage, now_ms: u64) -> Option<Arc<Session>> {
         self.counts.lock().holders.next_to_evict(shortage, now_ms)
@@ -130,12 +131,12 @@ impl Sessions {
 
     /// The session `id` of `principal`. A session of another principal appears not to exist.
     #[must_use]
-    pub fn find(&self, id: &str, principal: &str, now_ms: u64) -> Option<Arc<Session>> {
+    pub fn find(&self, id: &str, principal: &Principal, now_ms: u64) -> Option<Arc<Session>> {
         if id.len() > ID_LENGTH_MAX {
             return None;
         }
         let session = self.shard(id).lock().get(id).cloned()?;
-        if *session.params().principal != *principal {
+        if session.params().principal != *principal {
             return None;
         }
         session.touch(now_ms);
@@ -295,8 +296,8 @@ mod tests {
     #[test]
     fn one_clients_without_credentials_do_not_lock_the_others_out() {
         let sessions = sessions(config::Session { per_principal_max: 1, ..config::Session::default() });
-        sessions.open(params(ANONYMOUS), 0).unwrap();
-        sessions.open(params(ANONYMOUS), 0).unwrap();
+        sessions.open(params("anonymous"), 0).unwrap();
+        sessions.open(params("anonymous"), 0).unwrap();
     }
 
     #[test]
@@ -304,7 +305,7 @@ mod tests {
         let sessions = sessions(config::Session::default());
         let used = sessions.open(params("a"), 0).unwrap();
         sessions.open(params("a"), 0).unwrap();
-        assert!(sessions.find(used.id(), "a", 0).is_some());
+        assert!(sessions.find(used.id(), &"a".into(), 0).is_some());
         assert_eq!(sweep(&sessions, 59_999).len(), 0);
         let ended = sweep(&sessions, 60_000);
         assert!(ended.len() == 1 && ended[0].id() != used.id());
@@ -315,11 +316,11 @@ mod tests {
     fn a_session_of_another_principal_appears_not_to_exist() {
         let sessions = sessions(config::Session::default());
         let session = sessions.open(params("alice"), 0).unwrap();
-        assert!(sessions.find(session.id(), "alice", 0).is_some());
-        assert!(sessions.find(session.id(), "mallory", 0).is_none());
-        assert!(sessions.find("1.00", "alice", 0).is_none());
+        assert!(sessions.find(session.id(), &"alice".into(), 0).is_some());
+        assert!(sessions.find(session.id(), &"mallory".into(), 0).is_none());
+        assert!(sessions.find("1.00", &"alice".into(), 0).is_none());
         sessions.end(&session);
-        assert!(sessions.find(session.id(), "alice", 0).is_none());
+        assert!(sessions.find(session.id(), &"alice".into(), 0).is_none());
     }
 
     #[test]

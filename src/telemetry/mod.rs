@@ -12,10 +12,11 @@ mod signal;
 mod spans;
 
 use std::io::IsTerminal as _;
+use std::sync::OnceLock;
 
 pub use collector::{Collector, CollectorError, CollectorOptions};
 pub use spans::{OpenSpan, TraceHeaders, Traces};
-use tracing_subscriber::EnvFilter;
+use tracing_subscriber::{EnvFilter, reload};
 
 /// Our crates, as they appear in log targets.
 const OURS: &[&str] =
@@ -65,11 +66,39 @@ pub fn start(level: &str, lines: Lines) -> Result<(), TelemetryError> {
         .with_writer(std::io::stderr)
         .with_ansi(std::io::stderr().is_terminal() && std::env::var_os("NO_COLOR").is_none());
     match lines {
-        Lines::Text => builder.with_target(false).try_init(),
-        // The innermost span is the request that a line is about, with the identifier of its trace.
-        Lines::Json => builder.json().flatten_event(true).with_span_list(false).try_init(),
+        Lines::Text => {
+            let builder = builder.with_target(false).with_filter_reloading();
+            keep(builder.reload_handle());
+            builder.try_init()
+        }
+        Lines::Json => {
+            // The innermost span is the request that a line is about, with the identifier of its trace.
+            let builder = builder.json().flatten_event(true).with_span_list(false).with_filter_reloading();
+            keep(builder.reload_handle());
+            builder.try_init()
+        }
     }
     .map_err(|_| TelemetryError::Twice)
+}
+
+/// Replaces the filter of the logs of this process.
+static SET_FILTER: OnceLock<Box<dyn Fn(EnvFilter) + Send + Sync>> = OnceLock::new();
+
+fn keep<S: 'static>(handle: reload::Handle<EnvFilter, S>) {
+    // It fails only when the process ends.
+    SET_FILTER.get_or_init(|| Box::new(move |filter| drop(handle.reload(filter))));
+}
+
+/// Logs at `level` from now on.
+///
+/// # Errors
+/// [`TelemetryError::Level`] when it cannot be used; the old level stays then.
+pub fn set_level(level: &str) -> Result<(), TelemetryError> {
+    let filter = filter(level)?;
+    if let Some(set) = SET_FILTER.get() {
+        set(filter);
+    }
+    Ok(())
 }
 
 /// Whether `level` can be used, without starting anything.

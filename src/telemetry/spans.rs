@@ -201,6 +201,11 @@ impl OpenSpan {
         self.0.span.lock().set_attribute(KeyValue::new(name, value));
     }
 
+    /// Gives it another name.
+    pub fn rename(&self, name: String) {
+        self.0.span.lock().update_name(name);
+    }
+
     /// Marks the span as failed. `error_type` is a JSON-RPC code or one of a few words; the first one counts.
     pub fn fail(&self, error_type: String) {
         if !self.0.has_failed.swap(true, Ordering::Relaxed) {

@@ -1,7 +1,6 @@
 //! Reads the body of a request within bytes and time, its own and the node's.
 
 use std::future::poll_fn;
-use std::net::IpAddr;
 use std::task::Poll;
 use std::time::Duration;
 
@@ -14,6 +13,7 @@ use http_body_util::BodyExt;
 use super::HttpService;
 use super::body_budget::{BodyBudget, ChargedBody};
 use super::connection_info::ConnectionInfo;
+use crate::auth::ClientKey;
 use crate::mcp::RpcError;
 use crate::util::timer::Deadline;
 
@@ -38,8 +38,8 @@ struct BodyLimits<'a> {
     time_ms: u64,
     /// Bytes of all bodies that arrive.
     budget: &'a BodyBudget,
-    /// Address of the client.
-    sender: IpAddr,
+    /// The client.
+    sender: ClientKey,
 }
 
 /// Reads the message of a request to `service`, within its limits.
@@ -57,7 +57,7 @@ pub(super) async fn message(
         bytes_max: http.body_bytes_max,
         time_ms: http.first_message_timeout_ms,
         budget: &service.bodies,
-        sender: info.client,
+        sender: info.client.key(),
     };
     read(headers, body, limits).await
 }
@@ -212,7 +212,7 @@ mod tests {
 
     async fn read_within(headers: &HeaderMap, body: Body, time_ms: u64) -> Result<Bytes, RpcError> {
         let budget = BodyBudget::new(15);
-        let sender = IpAddr::from([127, 0, 0, 1]);
+        let sender = ClientKey::Address([127, 0, 0, 1].into());
         let limits = BodyLimits { bytes_max: 10, time_ms, budget: &budget, sender };
         read(headers, body, limits).await.map(|(bytes, _)| bytes)
     }
@@ -259,7 +259,7 @@ mod tests {
             let begun = stream::iter([Ok::<_, std::io::Error>(Bytes::from_static(b"12345678"))]);
             let body = Body::from_stream(futures_util::StreamExt::chain(begun, stream::pending()));
             let budget = budget.clone();
-            let sender = IpAddr::from([127, 0, 0, last]);
+            let sender = ClientKey::Address([127, 0, 0, last].into());
             async move {
                 let limits = BodyLimits { bytes_max: 10, time_ms: 60_000, budget: &budget, sender };
                 read(&HeaderMap::new(), body, limits).await

@@ -5,13 +5,12 @@
 //! piece, as nearly all do, are not counted, so the lock hardly matters.
 
 use std::collections::{BTreeMap, HashMap};
-use std::net::IpAddr;
 use std::sync::Arc;
 
 use parking_lot::Mutex;
 use tokio_util::sync::CancellationToken;
 
-use crate::auth::client_address::address_block;
+use crate::auth::ClientKey;
 
 /// The budget; a clone is the same.
 #[derive(Clone, Debug)]
@@ -28,10 +27,10 @@ struct BudgetState {
     /// Held, and not given up.
     bytes: usize,
     next: u64,
-    holders: HashMap<IpAddr, Holder>,
+    holders: HashMap<ClientKey, Holder>,
 }
 
-/// The bodies of one address.
+/// The bodies of one client.
 #[derive(Debug, Default)]
 struct Holder {
     bytes: usize,
@@ -50,7 +49,7 @@ struct CountedBody {
 #[derive(Debug)]
 pub(super) struct ChargedBody {
     budget: Arc<BudgetInner>,
-    address: IpAddr,
+    client: ClientKey,
     number: u64,
     give_up: CancellationToken,
 }
@@ -65,17 +64,17 @@ impl BodyBudget {
         self.0.bytes_max
     }
 
-    /// A body begins to arrive from `address`.
-    pub(super) fn begin(&self, address: IpAddr) -> ChargedBody {
+    /// A body begins to arrive from `client`.
+    pub(super) fn begin(&self, client: ClientKey) -> ChargedBody {
         let give_up = CancellationToken::new();
-        let (budget, address) = (self.0.clone(), address_block(address));
+        let budget = self.0.clone();
         let mut state = budget.state.lock();
         state.next += 1;
         let number = state.next;
         let body = CountedBody { bytes: 0, give_up: Some(give_up.clone()) };
-        state.holders.entry(address).or_default().bodies.insert(number, body);
+        state.holders.entry(client).or_default().bodies.insert(number, body);
         drop(state);
-        ChargedBody { budget, address, number, give_up }
+        ChargedBody { budget, client, number, give_up }
     }
 
     /// Bytes that are held now.
@@ -88,23 +87,23 @@ impl BodyBudget {
 impl BudgetState {
     /// Removes a body from the account, and returns the token that refuses it; `None` if it was removed
     /// before.
-    fn remove(&mut self, address: IpAddr, number: u64) -> Option<CancellationToken> {
-        let holder = self.holders.get_mut(&address)?;
+    fn remove(&mut self, client: ClientKey, number: u64) -> Option<CancellationToken> {
+        let holder = self.holders.get_mut(&client)?;
         let body = holder.bodies.remove(&number)?;
         holder.bytes -= body.bytes;
         self.bytes -= body.bytes;
         if holder.bodies.is_empty() {
-            self.holders.remove(&address);
+            self.holders.remove(&client);
         }
         body.give_up
     }
 
-    /// The oldest arriving body of the address with the highest use. `None` if all messages of that address
+    /// The oldest arriving body of the client with the highest use. `None` if all messages of that client
     /// are being served: it gets no more, and others do.
-    fn first_to_go(&self) -> Option<(IpAddr, u64)> {
-        let (address, holder) = self.holders.iter().max_by_key(|(_, holder)| holder.bytes)?;
+    fn first_to_go(&self) -> Option<(ClientKey, u64)> {
+        let (client, holder) = self.holders.iter().max_by_key(|(_, holder)| holder.bytes)?;
         let oldest = holder.bodies.iter().find(|(_, body)| body.bytes > 0 && body.give_up.is_some());
-        oldest.map(|(number, _)| (*address, *number))
+        oldest.map(|(number, _)| (*client, *number))
     }
 }
 
@@ -112,14 +111,14 @@ impl ChargedBody {
     /// Counts further bytes that have arrived.
     pub(super) fn charge(&self, bytes: usize) {
         let mut state = self.budget.state.lock();
-        let Some(holder) = state.holders.get_mut(&self.address) else { return };
+        let Some(holder) = state.holders.get_mut(&self.client) else { return };
         let Some(body) = holder.bodies.get_mut(&self.number) else { return };
         body.bytes += bytes;
         holder.bytes += bytes;
         state.bytes += bytes;
         while state.bytes > self.budget.bytes_max {
-            let Some((address, number)) = state.first_to_go() else { return };
-            if let Some(give_up) = state.remove(address, number) {
+            let Some((client, number)) = state.first_to_go() else { return };
+            if let Some(give_up) = state.remove(client, number) {
                 give_up.cancel();
             }
         }
@@ -128,7 +127,7 @@ impl ChargedBody {
     /// It has arrived, and is charged until this is dropped. False: it was given up.
     pub(super) fn arrived(&self) -> bool {
         let mut state = self.budget.state.lock();
-        let body = state.holders.get_mut(&self.address).and_then(|of| of.bodies.get_mut(&self.number));
+        let body = state.holders.get_mut(&self.client).and_then(|of| of.bodies.get_mut(&self.number));
         body.map(|body| body.give_up = None).is_some()
     }
 
@@ -151,7 +150,7 @@ impl ChargedBody {
 
 impl Drop for ChargedBody {
     fn drop(&mut self) {
-        self.budget.state.lock().remove(self.address, self.number);
+        self.budget.state.lock().remove(self.client, self.number);
     }
 }
 
@@ -159,8 +158,8 @@ impl Drop for ChargedBody {
 mod tests {
     use super::*;
 
-    fn address(last: u8) -> IpAddr {
-        IpAddr::from([127, 0, 0, last])
+    fn address(last: u8) -> ClientKey {
+        ClientKey::Address([127, 0, 0, last].into())
     }
 
     #[test]
@@ -205,7 +204,7 @@ mod tests {
     fn addresses_of_one_block_are_one_holder() {
         let budget = BodyBudget::new(100);
         let bodies: Vec<_> = ["2001:db8::1", "2001:db8::2", "2001:db8:0:1::1"]
-            .map(|text| budget.begin(text.parse().unwrap()))
+            .map(|text| budget.begin(crate::auth::Client::identify(text.parse().unwrap()).key()))
             .into();
         bodies[0].charge(30);
         bodies[1].charge(30);

@@ -6,7 +6,6 @@
 use std::collections::HashMap;
 use std::future::poll_fn;
 use std::io;
-use std::net::IpAddr;
 use std::pin::Pin;
 use std::sync::Arc;
 use std::task::{Context, Poll};
@@ -17,9 +16,10 @@ use futures_util::stream::{self, AbortHandle, SelectAll, Stream, StreamExt as _}
 use super::body_budget::{BodyBudget, ChargedBody};
 use super::response_body::{self, HeldResponse};
 use super::{HttpService, response};
+use crate::auth::Client;
 use crate::mcp::Id;
 use crate::net::{self, Admitted, Serving, Socket};
-use crate::pipeline::{Events, Pipeline, Reply, RequestContext, StreamEvent};
+use crate::pipeline::{Connection, Events, Pipeline, Reply, RequestContext, StreamEvent, Transport};
 
 /// Messages above this size are served one in each turn of a connection.
 const LARGE_BYTES: usize = 4096;
@@ -28,7 +28,7 @@ const LARGE_BYTES: usize = 4096;
 pub(super) struct Conversation {
     pipeline: Arc<Pipeline>,
     connection: Admitted,
-    origin: RequestContext,
+    context: RequestContext,
     /// Messages of the session itself. While it lasts the connection is in use.
     own: Option<(Running<Bytes>, Serving)>,
     /// Calls, and streams without an end; `None` before the first.
@@ -58,21 +58,19 @@ pub(super) struct Served {
 }
 
 impl Conversation {
-    /// With the client at `address`.
-    pub(super) fn new(service: &HttpService, address: IpAddr, connection: Admitted) -> Conversation {
-        let origin = RequestContext {
-            address,
-            principal: service.anonymous.clone(),
-            session_id: None,
-            arrival: connection.arrival,
-            slot: Some(connection.slot.clone()),
-            takes_stream: true,
-            headers: None,
-        };
+    /// With `client`, over `transport`.
+    pub(super) fn new(
+        service: &HttpService,
+        transport: Transport,
+        client: Client,
+        connection: Admitted,
+    ) -> Conversation {
+        let context =
+            RequestContext { transport, client, session_id: None, takes_stream: true, headers: Vec::new() };
         Conversation {
             pipeline: service.pipeline.clone(),
             connection,
-            origin,
+            context,
             own: None,
             running: None,
             calls: 0,
@@ -88,12 +86,15 @@ impl Conversation {
             // Otherwise a client with many of them keeps the others waiting.
             tokio::task::yield_now().await;
         }
-        let outcome = match self.pipeline.receive(frame, &self.origin).await {
+        let is_running = |id: &Id| self.cancellable.contains_key(id);
+        let connection = Connection { admitted: Some(&self.connection), is_running: Some(&is_running) };
+        let reply = self.pipeline.receive(frame, &self.context, connection).await;
+        let outcome = match reply {
             Reply::Nothing => return None,
             Reply::Response(outcome) => outcome,
             Reply::Opened(outcome, session) => {
-                self.origin.session_id = Some(session.id().to_string());
-                if let Ok(own) = self.pipeline.own_messages(&self.origin) {
+                self.context.session_id = Some(session.id().to_string());
+                if let Ok(own) = self.pipeline.own_messages(&self.context) {
                     self.own = Some((Box::pin(own), serving));
                 }
                 outcome
@@ -102,11 +103,13 @@ impl Conversation {
             Reply::Batch(responses) => {
                 return Some(Served { message: response::array(&responses), error_code: None });
             }
-            Reply::Events(mut events) => {
-                if let Some(charged) = charged {
-                    events.hold(Box::new(charged));
-                }
-                self.run(events, serving);
+            Reply::Events(events) => {
+                let (id, is_call) = (events.id().cloned(), !events.is_endless());
+                self.run(id, is_call, messages_of(events, charged, serving));
+                return None;
+            }
+            Reply::Later(id, reply) => {
+                self.run(Some(id), true, stream::once(later(reply, charged, serving)).flatten());
                 return None;
             }
             Reply::Cancelled(id) => {
@@ -120,19 +123,10 @@ impl Conversation {
         Some(Served { message: outcome.body, error_code: outcome.error_code })
     }
 
-    /// Sends on what `events` bring.
-    fn run(&mut self, events: Events, serving: Serving) {
-        let (id, is_call) = (events.id().cloned(), !events.is_endless());
+    /// Sends the `messages` of a call or stream, which the client can cancel by `id`.
+    fn run(&mut self, id: Option<Id>, is_call: bool, messages: impl Stream<Item = Bytes> + Send + 'static) {
         let (ended, cancellable) = (Output::Ended { id: id.clone(), is_call }, id);
-        let messages = stream::unfold((events, serving), |(mut events, serving)| async move {
-            loop {
-                // A connection that breaks is not resumed, so nothing else matters.
-                if let StreamEvent::Message { message, .. } = events.next().await? {
-                    return Some((Output::Message(message), (events, serving)));
-                }
-            }
-        });
-        let all = messages.chain(stream::once(async { ended }));
+        let all = messages.map(Output::Message).chain(stream::once(async { ended }));
         self.calls += usize::from(is_call);
         let running = self.running.get_or_insert_default();
         match cancellable {
@@ -172,12 +166,12 @@ impl Conversation {
 
     /// Whether the client has a session, a call or a stream, so that its state must be kept.
     pub(super) fn is_needed(&self) -> bool {
-        self.origin.session_id.is_some() || self.running.is_some()
+        self.context.session_id.is_some() || self.running.is_some()
     }
 
     /// Counts the bytes of a response until they are sent, see [`response_body::hold`].
     pub(super) fn hold(&self, responses: &BodyBudget, bytes: usize) -> Option<HeldResponse> {
-        response_body::hold(responses, self.origin.address, &self.connection.activity, bytes)
+        response_body::hold(responses, self.context.client.key(), &self.connection.activity, bytes)
     }
 
     /// Whether a call has not ended.
@@ -189,6 +183,40 @@ impl Conversation {
     pub(super) fn is_full(&self) -> bool {
         self.calls >= self.calls_max
     }
+}
+
+/// The messages of `events`; the connection is in use and the request is charged until they end.
+fn messages_of(
+    mut events: Events,
+    charged: Option<ChargedBody>,
+    serving: Serving,
+) -> impl Stream<Item = Bytes> {
+    if let Some(charged) = charged {
+        events.hold(Box::new(charged));
+    }
+    stream::unfold((events, serving), |(mut events, serving)| async move {
+        loop {
+            // A connection that breaks is not resumed, so nothing else matters.
+            if let StreamEvent::Message { message, .. } = events.next().await? {
+                return Some((message, (events, serving)));
+            }
+        }
+    })
+}
+
+/// The messages of a request that had to wait.
+async fn later(
+    reply: impl Future<Output = Reply>,
+    charged: Option<ChargedBody>,
+    serving: Serving,
+) -> Running<Bytes> {
+    let message = match reply.await {
+        Reply::Events(events) => return Box::pin(messages_of(events, charged, serving)),
+        Reply::Response(outcome) => Some(outcome.body),
+        Reply::List(parts) => Some(parts.concat().into()),
+        _ => None,
+    };
+    Box::pin(stream::iter(message))
 }
 
 /// Something that ends the idleness of a connection.
@@ -227,9 +255,9 @@ pub(super) fn idle(
 
 impl Drop for Conversation {
     fn drop(&mut self) {
-        if self.origin.session_id.is_some() {
+        if self.context.session_id.is_some() {
             // It may have ended before.
-            let _ = self.pipeline.end_session(&self.origin);
+            let _ = self.pipeline.end_session(&self.context);
         }
     }
 }

@@ -37,7 +37,8 @@ use super::response;
 use super::response_body::ResponseBody;
 use super::websocket::{BecomesWebSocket, WebSocket};
 use super::{HttpService, sse, streamable};
-use crate::admission::{AcceptRate, ClientRates};
+use crate::admission::{AcceptRate, CurrentRates};
+use crate::auth::Client;
 use crate::auth::client_address::{ClientAddress, TrustedProxies};
 use crate::config::{self, ServiceConfig};
 use crate::mcp::refusal::Refusal;
@@ -49,7 +50,7 @@ use crate::util::timer::Deadline;
 const REFUSED_TIME: Duration = Duration::from_secs(1);
 /// Time for the response to an admin request, as the cluster may take some seconds to carry it out, and for
 /// the rest of a call at a node that stops.
-const ORDER_TIME: Duration = Duration::from_secs(12);
+const ADMIN_TIME: Duration = Duration::from_secs(12);
 /// Bytes of the body of a request at a full node. An admin request is a few numbers.
 const REFUSED_BODY_MAX: usize = 4096;
 /// Bytes of the body at a node that stops: its running calls may wait for responses of their clients.
@@ -98,7 +99,7 @@ pub struct HttpProtocol {
     responses: BodyBudget,
     /// Each request holds a clone until its response is ready to be written.
     requests: Arc<()>,
-    rates: Option<Arc<ClientRates>>,
+    rates: CurrentRates,
 }
 
 impl HttpProtocol {
@@ -109,7 +110,7 @@ impl HttpProtocol {
         (edge, routes): (Option<Arc<HttpService>>, Router),
         config: &ServiceConfig,
         ending: &Ending,
-        rates: Option<Arc<ClientRates>>,
+        rates: CurrentRates,
     ) -> Arc<HttpProtocol> {
         let limits = &config.http;
         let mut http = http1::Builder::new();
@@ -176,11 +177,13 @@ impl HttpProtocol {
         let (connection, last) = (socket.connection().clone(), Mutex::<LastResponse>::default());
         let (activity, remote) = (&connection.activity, self.proxies.remote((address, 0).into()));
         let service = service_fn(|request: Request<Incoming>| {
-            if let Some(rates) = self.rates.as_ref().filter(|_| remote.is_unknown_proxy(request.headers())) {
-                rates.forwards(address);
+            if remote.is_unknown_proxy(request.headers())
+                && let Some(rates) = self.rates.get()
+            {
+                rates.warn_of_proxy(address);
             }
             let sender = ConnectionInfo {
-                client: remote.client(request.headers()).0,
+                client: Client::identify(remote.client(request.headers()).0),
                 connection: Some(connection.clone()),
             };
             self.respond(request, sender, activity.begin(), &last)
@@ -236,7 +239,7 @@ impl HttpProtocol {
         last: &Mutex<LastResponse>,
     ) -> Result<Response<Either<ResponseBody, StreamBody>>, Infallible> {
         let running = self.requests.clone();
-        let (client, on_upgrade) = (sender.client, request.extensions_mut().remove::<OnUpgrade>());
+        let (client, on_upgrade) = (sender.client.key(), request.extensions_mut().remove::<OnUpgrade>());
         let (may_park, is_last) = (may_park_stream(&request), says_close(request.headers()));
         let mut response = match self.edge.as_ref().filter(|_| request.uri().path() == "/mcp") {
             Some(edge) => streamable::handle(edge, &sender, request.map(Body::new)).await,
@@ -284,7 +287,7 @@ impl HttpProtocol {
 
 /// Tells the handlers of routes who sent a request.
 fn sign<B>(request: &mut Request<B>, sender: ConnectionInfo) {
-    request.extensions_mut().insert(ClientAddress(sender.client));
+    request.extensions_mut().insert(ClientAddress(sender.client.address));
     request.extensions_mut().insert(sender);
 }
 
@@ -328,7 +331,7 @@ impl Protocol for HttpProtocol {
         let is_whole = Arc::new(AtomicBool::new(false));
         let service = service_fn(|mut request: Request<Incoming>| {
             has_asked.store(true, Ordering::Relaxed);
-            let ClientAddress(client) = remote.client(request.headers());
+            let client = Client::identify(remote.client(request.headers()).0);
             sign(&mut request, ConnectionInfo { client, connection: None });
             let (routes, is_whole) = (self.routes.clone(), is_whole.clone());
             Box::pin(async move {
@@ -351,7 +354,7 @@ impl Protocol for HttpProtocol {
         // destroy the response.
         let mut served = timeout(REFUSED_TIME, poll_fn(|cx| exchange.poll_without_shutdown(cx))).await;
         if served.is_err() && is_whole.load(Ordering::Relaxed) {
-            served = timeout(ORDER_TIME, poll_fn(|cx| exchange.poll_without_shutdown(cx))).await;
+            served = timeout(ADMIN_TIME, poll_fn(|cx| exchange.poll_without_shutdown(cx))).await;
         }
         let mut stream = exchange.into_parts().io.into_inner();
         if served.is_err() && !has_asked.load(Ordering::Relaxed) {

@@ -3,7 +3,6 @@
 use std::cell::RefCell;
 use std::future::poll_fn;
 use std::io;
-use std::net::IpAddr;
 use std::pin::Pin;
 use std::sync::Arc;
 
@@ -14,6 +13,7 @@ use tokio::task::yield_now;
 use super::HttpService;
 use super::body::{self, CHARGED_BYTES_MIN};
 use super::body_budget::ChargedBody;
+use crate::auth::ClientKey;
 use crate::mcp::RpcError;
 
 /// Bytes that are read at once.
@@ -35,7 +35,7 @@ pub(super) struct ReceivedLine {
 /// Bytes of a client that are not served yet.
 pub(super) struct LineBuffer {
     service: Arc<HttpService>,
-    address: IpAddr,
+    client: ClientKey,
     /// Beginning of a long line, in parts, so that no buffer has to grow.
     head: Vec<Bytes>,
     head_bytes: usize,
@@ -49,11 +49,11 @@ pub(super) struct LineBuffer {
 }
 
 impl LineBuffer {
-    /// For a client with this address, within the limits of `service`. `has_begun`: it has sent a line.
-    pub(super) fn new(service: &Arc<HttpService>, address: IpAddr, has_begun: bool) -> LineBuffer {
+    /// For this client, within the limits of `service`. `has_begun`: it has sent a line.
+    pub(super) fn new(service: &Arc<HttpService>, client: ClientKey, has_begun: bool) -> LineBuffer {
         LineBuffer {
             service: service.clone(),
-            address,
+            client,
             head: Vec::new(),
             head_bytes: 0,
             bytes: BytesMut::new(),
@@ -165,7 +165,7 @@ impl LineBuffer {
         if arrived >= CHARGED_BYTES_MIN {
             match &self.charged {
                 Some(charged) => charged.charge(count),
-                None => self.charged.insert(self.service.bodies.begin(self.address)).charge(arrived),
+                None => self.charged.insert(self.service.bodies.begin(self.client)).charge(arrived),
             }
             // Evicted lines free their memory before more is taken.
             yield_now().await;

@@ -1,7 +1,6 @@
 //! Body of a response on its way to the client. Large parts wait in small pieces and count towards
 //! `http.responses_bytes_max`, so clients that do not read cannot use up the memory.
 
-use std::net::IpAddr;
 use std::pin::Pin;
 use std::sync::Arc;
 use std::task::{Context, Poll, ready};
@@ -12,6 +11,7 @@ use http_body::{Frame, SizeHint};
 use tokio_util::task::AbortOnDropHandle;
 
 use super::body_budget::{BodyBudget, ChargedBody};
+use crate::auth::ClientKey;
 use crate::net::{Activity, Serving};
 
 /// Part of a response that is handed to the connection at once, in bytes. Smaller responses are not counted.
@@ -22,7 +22,7 @@ pub(super) struct ResponseBody {
     body: Body,
     serving: Serving,
     budget: BodyBudget,
-    address: IpAddr,
+    client: ClientKey,
     /// Pieces of a large part that are still to be sent.
     rest: Bytes,
     charged: Option<HeldResponse>,
@@ -31,23 +31,23 @@ pub(super) struct ResponseBody {
 /// Memory of a response until it is sent.
 pub(super) type HeldResponse = (ChargedBody, AbortOnDropHandle<()>);
 
-/// Counts `bytes` for the client at `address`; `None` if they are few. If the memory for responses is used
+/// Counts `bytes` for the `client`; `None` if they are few. If the memory for responses is used
 /// up, the client with the highest use loses its connection with the oldest one.
 pub(super) fn hold(
     budget: &BodyBudget,
-    address: IpAddr,
+    client: ClientKey,
     connection: &Arc<Activity>,
     bytes: usize,
 ) -> Option<HeldResponse> {
     if bytes <= PIECE_BYTES {
         return None;
     }
-    let charged = budget.begin(address);
+    let charged = budget.begin(client);
     let (give_up, connection) = (charged.give_up().clone(), connection.clone());
     let watch = tokio::spawn(async move {
         give_up.cancelled().await;
         let reason = "its client reads too slowly (http.responses_bytes_max)";
-        tracing::info!(%address, bytes, reason, "closed a connection");
+        tracing::info!(?client, bytes, reason, "closed a connection");
         connection.cut();
     });
     charged.charge(bytes);
@@ -55,8 +55,8 @@ pub(super) fn hold(
 }
 
 impl ResponseBody {
-    pub(super) fn new(body: Body, serving: Serving, budget: BodyBudget, address: IpAddr) -> ResponseBody {
-        ResponseBody { body, serving, budget, address, rest: Bytes::new(), charged: None }
+    pub(super) fn new(body: Body, serving: Serving, budget: BodyBudget, client: ClientKey) -> ResponseBody {
+        ResponseBody { body, serving, budget, client, rest: Bytes::new(), charged: None }
     }
 }
 
@@ -79,7 +79,7 @@ impl http_body::Body for ResponseBody {
             self.serving.activity().set_unsent(true);
             match next.map(|frame| frame.map(Frame::into_data)) {
                 Some(Ok(Ok(part))) if part.len() > PIECE_BYTES => {
-                    self.charged = hold(&self.budget, self.address, self.serving.activity(), part.len());
+                    self.charged = hold(&self.budget, self.client, self.serving.activity(), part.len());
                     self.rest = part;
                 }
                 Some(Ok(Ok(part))) => return Poll::Ready(Some(Ok(Frame::data(part)))),

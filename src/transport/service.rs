@@ -16,7 +16,6 @@ use super::streamable::{self, guard};
 use super::websocket;
 use crate::auth::host_check::HostCheck;
 use crate::config::ServiceConfig;
-use crate::mcp::ANONYMOUS;
 use crate::pipeline::Pipeline;
 
 /// The HTTP service.
@@ -25,7 +24,6 @@ pub struct HttpService {
     pub(super) host_check: HostCheck,
     pub(super) config: Arc<ServiceConfig>,
     pub(super) bodies: BodyBudget,
-    pub(super) anonymous: Arc<str>,
     pub(super) sse_streams: SseStreams,
 }
 
@@ -39,7 +37,6 @@ impl HttpService {
             bodies: BodyBudget::new(config.http.bodies_bytes_max),
             host_check: HostCheck::new(&config, address),
             config,
-            anonymous: ANONYMOUS.into(),
             sse_streams: SseStreams::default(),
         })
     }

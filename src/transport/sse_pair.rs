@@ -23,6 +23,7 @@ use super::{HttpService, response, sse};
 use crate::mcp::{RpcError, code};
 use crate::monitor::NewTransport;
 use crate::net::Admitted;
+use crate::pipeline::Transport;
 use crate::pipeline::{Rejected, StreamEvent};
 use crate::util::queue;
 use crate::util::queue::{QueueReceiver, QueueSender};
@@ -65,7 +66,7 @@ pub(super) fn open(service: &Arc<HttpService>, info: &ConnectionInfo) -> Respons
     let open = SseStream {
         service: service.clone(),
         id,
-        conversation: Conversation::new(service, info.client, connection.clone()),
+        conversation: Conversation::new(service, Transport::Sse, info.client.clone(), connection.clone()),
         connection: connection.clone(),
         posted,
         is_new: true,

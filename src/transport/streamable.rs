@@ -19,7 +19,7 @@ use super::{HttpService, sse};
 use crate::auth::host_check::OriginError;
 use crate::mcp::refusal::Refusal;
 use crate::mcp::{Era, RpcError};
-use crate::pipeline::{EncodedResponse, Pipeline, Rejected, Reply, RequestContext};
+use crate::pipeline::{Connection, EncodedResponse, Pipeline, Rejected, Reply, RequestContext, Transport};
 use crate::util::clock;
 
 const METHODS: &str = "GET, POST, DELETE, OPTIONS";
@@ -64,7 +64,7 @@ pub(super) async fn guard<F: Future<Output = Result<Response, Rejected>>>(
     let mut response = match responded {
         Ok(response) => response,
         Err(refused) => {
-            let outcome = service.pipeline.refuse(&refused).await;
+            let outcome = service.pipeline.refuse(&sender.client, refused).await;
             response::json(outcome, service.jitter())
         }
     };
@@ -103,16 +103,18 @@ async fn post(
     if is_leaving(service, sender) && !Pipeline::is_awaited(&body) {
         return Ok(stopping(service));
     }
-    let origin = origin(service, sender, &parts.headers, form != ResponseForm::JsonOnly);
+    let context = context(service, sender, &parts.headers, form != ResponseForm::JsonOnly);
     // For older clients the order in `Accept` has no meaning.
     let form = match form {
-        ResponseForm::RatherStream if !origin.era().is_ok_and(|era| era == Era::Modern) => {
+        ResponseForm::RatherStream if !context.era().is_ok_and(|era| era == Era::Modern) => {
             ResponseForm::Either
         }
         form => form,
     };
-    Ok(match service.pipeline.receive(body, &origin).await {
+    let connection = Connection { admitted: sender.connection.as_ref(), is_running: None };
+    Ok(match service.pipeline.receive(body, &context, connection).await {
         Reply::Nothing | Reply::Cancelled(_) => response::empty(StatusCode::ACCEPTED),
+        Reply::Later(..) => unreachable!("a request by Streamable HTTP waits in place"),
         Reply::Response(outcome) => response_form::complete(service, outcome, form),
         Reply::Opened(outcome, session) => {
             let mut response = response_form::complete(service, outcome, form);
@@ -145,34 +147,34 @@ async fn post(
 }
 
 fn get(service: &Arc<HttpService>, sender: &ConnectionInfo, parts: &Parts) -> Result<Response, Rejected> {
-    let origin = origin(service, sender, &parts.headers, true);
-    if origin.era()? == Era::Modern {
+    let context = context(service, sender, &parts.headers, true);
+    if context.era()? == Era::Modern {
         return Ok(not_allowed("POST, OPTIONS"));
     }
     if !response_form::takes(&parts.headers, "text", "event-stream") {
         return Err(not_acceptable("Accept must list text/event-stream").into());
     }
     let last_event_id = parts.headers.get("last-event-id").map(|id| id.to_str().unwrap_or("?"));
-    let events = service.pipeline.open_stream(&origin, last_event_id)?;
+    let events = service.pipeline.open_stream(&context, last_event_id)?;
     Ok(sse::response(events, service.config.http.sse_keepalive_ms))
 }
 
 fn delete(service: &Arc<HttpService>, sender: &ConnectionInfo, parts: &Parts) -> Result<Response, Rejected> {
-    let origin = origin(service, sender, &parts.headers, true);
-    if origin.era()? == Era::Modern {
+    let context = context(service, sender, &parts.headers, true);
+    if context.era()? == Era::Modern {
         return Ok(not_allowed("POST, OPTIONS"));
     }
-    service.pipeline.end_session(&origin)?;
+    service.pipeline.end_session(&context)?;
     Ok(response::empty(StatusCode::NO_CONTENT))
 }
 
-fn origin(
+fn context(
     service: &HttpService,
     sender: &ConnectionInfo,
     headers: &HeaderMap,
     takes_stream: bool,
 ) -> RequestContext {
-    let (connection, is_tracing) = (sender.connection.as_ref(), service.pipeline.is_tracing());
+    let is_tracing = service.pipeline.is_tracing();
     let (mut session_id, mut ours) = (None, Vec::new());
     for (name, value) in headers {
         let name = name.as_str();
@@ -183,13 +185,11 @@ fn origin(
         }
     }
     RequestContext {
-        address: sender.client,
-        principal: service.anonymous.clone(),
+        transport: Transport::StreamableHttp,
+        client: sender.client.clone(),
         session_id: session_id.and_then(|id| id.to_str().ok()).map(ToOwned::to_owned),
-        arrival: connection.map(|connection| connection.arrival).unwrap_or_default(),
-        slot: connection.map(|connection| connection.slot.clone()),
         takes_stream,
-        headers: Some(ours),
+        headers: ours,
     }
 }
 

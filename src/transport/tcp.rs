@@ -5,7 +5,7 @@
 
 use std::future::ready;
 use std::io;
-use std::net::{IpAddr, SocketAddr};
+use std::net::SocketAddr;
 use std::pin::{Pin, pin};
 use std::sync::Arc;
 
@@ -17,10 +17,12 @@ use super::conversation::{Conversation, Wakeup, idle};
 use super::lines::{LineBuffer, ReceivedLine};
 use super::proxy_header;
 use super::{HttpProtocol, HttpService};
+use crate::auth::Client;
 use crate::mcp::refusal::Refusal;
 use crate::mcp::{RpcError, code, one_line};
 use crate::net::{Admitted, PARTING_TIME, Protocol, Socket, Stream, part};
 use crate::pipeline::Rejected;
+use crate::pipeline::Transport;
 
 /// Serves lines.
 pub struct LineProtocol {
@@ -40,7 +42,7 @@ impl LineProtocol {
 struct LineClient {
     protocol: Arc<LineProtocol>,
     socket: Socket<Stream>,
-    address: IpAddr,
+    sender: Client,
 }
 
 impl LineClient {
@@ -59,9 +61,16 @@ impl LineClient {
             // On the heap, so that it takes no memory in between.
             let busy = Box::pin(async {
                 let (service, connection) = (&self.protocol.service, self.socket.connection());
-                let new = || Box::new(Conversation::new(service, self.address, connection.clone()));
+                let new = || {
+                    Box::new(Conversation::new(
+                        service,
+                        Transport::Tcp,
+                        self.sender.clone(),
+                        connection.clone(),
+                    ))
+                };
                 let mut conversation = open.take().unwrap_or_else(new);
-                let mut lines = LineBuffer::new(service, self.address, has_begun);
+                let mut lines = LineBuffer::new(service, self.sender.key(), has_begun);
                 if let Some(message) = message {
                     self.write(message, &mut conversation).await?;
                 }
@@ -140,17 +149,17 @@ impl Protocol for LineProtocol {
         connection: Admitted,
     ) -> impl Future<Output = ()> + Send {
         let (socket, address) = (self.http.socket(stream, connection), remote.ip().to_canonical());
-        let mut client = LineClient { protocol: self, socket, address };
+        let mut client = LineClient { protocol: self, socket, sender: Client::identify(address) };
         async move {
             if client.protocol.http.trusts(address) {
                 match Box::pin(proxy_header::client(&mut client.socket)).await {
-                    Ok(found) => client.address = found.unwrap_or(address),
+                    Ok(found) => client.sender = Client::identify(found.unwrap_or(address)),
                     Err(error) => return tracing::warn!(%error, %address, "closed a connection of a proxy"),
                 }
             }
             match client.serve().await {
                 Ok(()) => Box::pin(part(&mut client.socket)).await,
-                Err(error) => tracing::debug!(%error, address = %client.address, "a connection ended"),
+                Err(error) => tracing::debug!(%error, address = %client.sender.address, "a connection ended"),
             }
         }
     }

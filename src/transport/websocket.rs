@@ -1,7 +1,6 @@
 //! MCP over WebSocket: one JSON message in each text message.
 
 use std::future::{poll_fn, ready};
-use std::net::IpAddr;
 use std::pin::{Pin, pin};
 use std::sync::Arc;
 use std::task::Poll;
@@ -26,8 +25,10 @@ use super::connection_info::ConnectionInfo;
 use super::conversation::{Conversation, Wakeup, idle};
 use super::http::HttpProtocol;
 use super::{HttpService, response};
+use crate::auth::Client;
 use crate::mcp::RpcError;
 use crate::net::{Socket, Stream, part};
+use crate::pipeline::Transport;
 
 /// Subprotocol of MCP, chosen if the client offers it.
 const SUBPROTOCOL: &str = "mcp";
@@ -46,9 +47,9 @@ const PINGS_MAX: u32 = 2;
 const PARTING_TIME: Duration = Duration::from_secs(1);
 
 /// Mark in the extensions of a response: the connection goes on as a WebSocket of this service, for the
-/// client at this address.
+/// client.
 #[derive(Clone)]
-pub(super) struct BecomesWebSocket(Arc<HttpService>, IpAddr);
+pub(super) struct BecomesWebSocket(Arc<HttpService>, Client);
 
 /// Responds to the request to change to a WebSocket; another request gets status 426.
 pub(super) fn accept(service: &Arc<HttpService>, sender: &ConnectionInfo, headers: &HeaderMap) -> Response {
@@ -74,7 +75,7 @@ pub(super) fn accept(service: &Arc<HttpService>, sender: &ConnectionInfo, header
     if has(header::SEC_WEBSOCKET_PROTOCOL, SUBPROTOCOL) {
         response.headers_mut().insert(header::SEC_WEBSOCKET_PROTOCOL, HeaderValue::from_static(SUBPROTOCOL));
     }
-    response.extensions_mut().insert(BecomesWebSocket(service.clone(), sender.client));
+    response.extensions_mut().insert(BecomesWebSocket(service.clone(), sender.client.clone()));
     response
 }
 
@@ -87,14 +88,14 @@ fn upgrade() -> HeaderMap {
 pub(super) struct WebSocket {
     service: Arc<HttpService>,
     http: Arc<HttpProtocol>,
-    address: IpAddr,
+    client: Client,
 }
 
 impl WebSocket {
     /// Serves a client whose request was answered with `becomes`.
     pub(super) fn new(becomes: BecomesWebSocket, http: Arc<HttpProtocol>) -> WebSocket {
-        let BecomesWebSocket(service, address) = becomes;
-        WebSocket { service, http, address }
+        let BecomesWebSocket(service, client) = becomes;
+        WebSocket { service, http, client }
     }
 
     /// Serves the client until one of both ends the connection.
@@ -103,7 +104,7 @@ impl WebSocket {
         async move {
             match self.converse(&mut socket).await {
                 Ok(()) => Box::pin(part(&mut socket)).await,
-                Err(error) => tracing::debug!(%error, address = %self.address, "a WebSocket ended"),
+                Err(error) => tracing::debug!(%error, address = %self.client.address, "a WebSocket ended"),
             }
             drop(counted);
         }
@@ -117,7 +118,14 @@ impl WebSocket {
         loop {
             let busy = async {
                 let mut frames = Frames::new(self, socket).await;
-                let new = || Box::new(Conversation::new(&self.service, self.address, connection.clone()));
+                let new = || {
+                    Box::new(Conversation::new(
+                        &self.service,
+                        Transport::WebSocket,
+                        self.client.clone(),
+                        connection.clone(),
+                    ))
+                };
                 let mut conversation = client.take().unwrap_or_else(new);
                 let code = frames.serve(&mut conversation, leaves.as_mut(), &mut silence, wakeup).await?;
                 if let Some(code) = code {
@@ -271,7 +279,7 @@ impl<'a> Frames<'a> {
 
     /// The next message, or the reason to close. Dropping the future loses nothing.
     async fn receive(&mut self) -> Received {
-        let Frames { stream, charged, rest, websocket: WebSocket { service, address, .. }, .. } = self;
+        let Frames { stream, charged, rest, websocket: WebSocket { service, client, .. }, .. } = self;
         let given_up = ChargedBody::given_up(charged.as_ref());
         let read = poll_fn(|cx| {
             let polled = stream.poll_next_unpin(cx);
@@ -280,7 +288,7 @@ impl<'a> Frames<'a> {
             *rest += arrived;
             if polled.is_pending() && (charged.is_some() || arrived >= CHARGED_BYTES_MIN) {
                 let is_new = charged.is_none();
-                let charged = charged.get_or_insert_with(|| service.bodies.begin(*address));
+                let charged = charged.get_or_insert_with(|| service.bodies.begin(client.key()));
                 charged.charge(BUFFERS * arrived);
                 if is_new {
                     // From now on it can be given up.

@@ -1,7 +1,7 @@
 //! Values with `${NAME}` and `${file:/path}`, so that no secret has to stand in a configuration file.
 //!
-//! Values are read when they are used: at each start of a program, and again when a server refuses a token.
-//! An error names the variable or the file, never a value.
+//! Values are read when they are used: at each start of a program, at a reload, and when a server refuses
+//! a token. An error names the variable or the file, never a value.
 
 use std::borrow::Cow;
 use std::collections::BTreeMap;
@@ -32,6 +32,11 @@ pub(super) fn resolve(text: &str) -> Result<String, String> {
     Ok(out + rest)
 }
 
+/// The values of `written` now; `None` for one that cannot be read.
+pub(super) fn values(written: &BTreeMap<String, String>) -> Vec<Option<String>> {
+    written.values().map(|text| resolve(text).ok()).collect()
+}
+
 /// Headers that the operator adds to each request to one upstream.
 pub(super) struct OwnHeaders {
     written: BTreeMap<String, String>,
@@ -45,13 +50,22 @@ impl OwnHeaders {
         OwnHeaders { written, now: RwLock::new(now) }
     }
 
-    /// `headers` of the protocol, and those of the operator that are not among them.
+    /// `headers` of the protocol, and those of the operator that are not among them. A header that is made
+    /// from a client's request never replaces one of the operator.
     pub(super) fn with<'a>(&self, headers: &'a HeaderMap) -> Cow<'a, HeaderMap> {
         let mut all = Cow::Borrowed(headers);
         for (name, value) in &*self.now.read() {
-            all.to_mut().entry(name).or_insert_with(|| value.clone());
+            let is_of_client = name.as_str().starts_with("mcp-param-") || name.as_str().starts_with("trace");
+            if is_of_client || !headers.contains_key(name) {
+                all.to_mut().insert(name, value.clone());
+            }
         }
         all
+    }
+
+    /// Whether [`OwnHeaders::renew`] would change a value.
+    pub(super) fn are_stale(&self) -> bool {
+        headers(&self.written).is_ok_and(|next| next != *self.now.read())
     }
 
     /// Reads files and variables again. True if a value has changed.

@@ -103,36 +103,6 @@ impl UpstreamOptions {
         headers(&self.upstream.headers).map(drop).or_else(failure)?;
         private_cas(self.upstream.ca_file.as_deref()).map(drop).or_else(failure)
     }
-
-    /// Whether the tool `name` is offered: an `allow` pattern matches (or there are none) and no `deny`
-    /// pattern does. In a pattern, `*` matches any number of characters.
-    pub(super) fn admits(&self, name: &str) -> bool {
-        let (allow, deny) = (&self.upstream.allow, &self.upstream.deny);
-        let hits = |patterns: &[String]| patterns.iter().any(|pattern| matches(pattern, name));
-        (allow.is_empty() || hits(allow)) && !hits(deny)
-    }
-}
-
-/// Greedy match with one point of return: linear in the name for each `*`.
-fn matches(pattern: &str, name: &str) -> bool {
-    let (pattern, name) = (pattern.as_bytes(), name.as_bytes());
-    let (mut p, mut n, mut star) = (0, 0, None);
-    while n < name.len() {
-        if pattern.get(p) == Some(&b'*') {
-            star = Some((p, n));
-            p += 1;
-        } else if pattern.get(p) == Some(&name[n]) {
-            p += 1;
-            n += 1;
-        } else if let Some((at, from)) = star {
-            p = at + 1;
-            n = from + 1;
-            star = Some((at, from + 1));
-        } else {
-            return false;
-        }
-    }
-    pattern[p..].iter().all(|b| *b == b'*')
 }
 
 #[cfg(test)]
@@ -141,29 +111,6 @@ mod tests {
 
     fn upstream() -> UpstreamOptions {
         UpstreamOptions::new(config::Upstream::new("up"), config::Gateway::default())
-    }
-
-    #[test]
-    fn a_pattern_matches_exactly_or_with_stars() {
-        for (pattern, name, hit) in [
-            ("read_file", "read_file", true),
-            ("read_file", "read_file2", false),
-            ("read_*", "read_file", true),
-            ("*_file", "read_file", true),
-            ("*", "", true),
-            ("a*b*c", "aXbYbZc", true),
-            ("a*b*c", "aXbYbZ", false),
-        ] {
-            assert_eq!(matches(pattern, name), hit, "{pattern} {name}");
-        }
-    }
-
-    #[test]
-    fn deny_wins_over_allow() {
-        let mut options = upstream();
-        assert!(options.admits("anything"));
-        (options.upstream.allow, options.upstream.deny) = (vec!["a*".into()], vec!["ab".into()]);
-        assert!(options.admits("aa") && !options.admits("ab") && !options.admits("b"));
     }
 
     #[test]

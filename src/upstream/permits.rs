@@ -1,11 +1,12 @@
-//! Permits for the requests that run at one upstream: a limit for all, and one for each client address, so
+//! Permits for the requests that run at one upstream: a limit for all, and one for each client, so
 //! that no client can block the others.
 
 use std::collections::BTreeMap;
-use std::net::IpAddr;
 use std::sync::Arc;
 
 use parking_lot::Mutex;
+
+use crate::auth::ClientKey;
 
 /// All permits of one upstream.
 pub(super) struct RequestPermits {
@@ -14,13 +15,13 @@ pub(super) struct RequestPermits {
     taken: Mutex<TakenPermits>,
 }
 
-/// Addresses without a permit that are kept besides the active ones, because a client usually calls again.
+/// Clients without a permit that are kept besides the active ones, because a client usually calls again.
 const IDLE_MAX: usize = 64;
 
 #[derive(Default)]
 struct TakenPermits {
     all: usize,
-    by_address: BTreeMap<IpAddr, usize>,
+    by_client: BTreeMap<ClientKey, usize>,
 }
 
 /// The reason why there is no permit.
@@ -40,11 +41,11 @@ pub(super) struct RequestPermit {
 
 struct HeldPermit {
     permits: Arc<RequestPermits>,
-    address: IpAddr,
+    client: ClientKey,
 }
 
 impl RequestPermits {
-    /// `max` permits, of which one address has at most `percent`, but always one.
+    /// `max` permits, of which one client has at most `percent`, but always one.
     pub(super) fn new(max: usize, percent: u32) -> Arc<RequestPermits> {
         Arc::new(RequestPermits { max, of_client_max: part_of(max, percent), taken: Mutex::default() })
     }
@@ -54,19 +55,19 @@ impl RequestPermits {
         self.taken.lock().all
     }
 
-    /// One for the client at `address`.
-    pub(super) fn take(self: &Arc<RequestPermits>, address: IpAddr) -> Result<RequestPermit, NoPermit> {
+    /// One for the `client`.
+    pub(super) fn take(self: &Arc<RequestPermits>, client: ClientKey) -> Result<RequestPermit, NoPermit> {
         let mut taken = self.taken.lock();
         if taken.all >= self.max {
             return Err(NoPermit::Full);
         }
-        let of_client = taken.by_address.entry(address).or_default();
+        let of_client = taken.by_client.entry(client).or_default();
         if *of_client >= self.of_client_max {
             return Err(NoPermit::ClientFull);
         }
         *of_client += 1;
         taken.all += 1;
-        Ok(RequestPermit { _held: Arc::new(HeldPermit { permits: self.clone(), address }) })
+        Ok(RequestPermit { _held: Arc::new(HeldPermit { permits: self.clone(), client }) })
     }
 }
 
@@ -74,11 +75,11 @@ impl Drop for HeldPermit {
     fn drop(&mut self) {
         let mut taken = self.permits.taken.lock();
         taken.all -= 1;
-        if let Some(of_client) = taken.by_address.get_mut(&self.address) {
+        if let Some(of_client) = taken.by_client.get_mut(&self.client) {
             *of_client -= 1;
         }
-        if taken.by_address.len() > taken.all + IDLE_MAX {
-            taken.by_address.retain(|_, of_client| *of_client > 0);
+        if taken.by_client.len() > taken.all + IDLE_MAX {
+            taken.by_client.retain(|_, of_client| *of_client > 0);
         }
     }
 }
@@ -94,12 +95,15 @@ mod tests {
 
     #[test]
     fn one_client_cannot_take_all_permits_and_returns_its_own() {
-        let (hostile, honest) = ("127.0.0.2".parse().unwrap(), "127.0.0.1".parse().unwrap());
+        let (hostile, honest) = (
+            ClientKey::Address("127.0.0.2".parse().unwrap()),
+            ClientKey::Address("127.0.0.1".parse().unwrap()),
+        );
         let permits = RequestPermits::new(4, 50);
         let mut held = vec![permits.take(hostile).unwrap(), permits.take(hostile).unwrap()];
         assert_eq!(permits.take(hostile).err(), Some(NoPermit::ClientFull));
         held.extend([permits.take(honest).unwrap(), permits.take(honest).unwrap()]);
-        assert_eq!(permits.take("::1".parse().unwrap()).err(), Some(NoPermit::Full));
+        assert_eq!(permits.take(ClientKey::Address("::1".parse().unwrap())).err(), Some(NoPermit::Full));
         assert_eq!(permits.taken(), 4);
         let copy = held[0].clone();
         held.clear();
@@ -113,8 +117,8 @@ mod tests {
     fn addresses_without_a_permit_are_dropped() {
         let permits = RequestPermits::new(4, 50);
         for last in 0..200 {
-            drop(permits.take(IpAddr::from([10, 0, 0, last])).unwrap());
+            drop(permits.take(ClientKey::Address([10, 0, 0, last].into())).unwrap());
         }
-        assert!(permits.taken.lock().by_address.len() <= IDLE_MAX + 1);
+        assert!(permits.taken.lock().by_client.len() <= IDLE_MAX + 1);
     }
 }

@@ -15,10 +15,10 @@ use super::pool::sessions::SessionConnections;
 use super::pool::single_call::call_in_own_session;
 use super::supervisor::supervise;
 use super::upstream_state::UpstreamState;
-use crate::api::Upstream;
+use crate::api::{Tool, Upstream};
 use crate::mcp::{
-    Caller, Catalog, Era, Event, LogLevel, Method, Names, Notification, Provider, RawJson, RawObject,
-    Request, Responder, RpcError, Served,
+    Caller, Catalog, Era, Event, ListKind, LogLevel, Method, Names, Notification, Provider, RawJson,
+    RawObject, Request, Responder, RpcError, Served,
 };
 use crate::util::clock;
 
@@ -52,6 +52,8 @@ impl UpstreamProvider {
     pub(super) async fn retire(&self) {
         let longest = Duration::from_millis(self.connections.state.options.call_max_ms);
         let unused = async {
+            // Requests that have just taken the old snapshot have no permit yet.
+            tokio::time::sleep(RETIRE_CHECK).await;
             while self.connections.state.in_flight() > 0 {
                 tokio::time::sleep(RETIRE_CHECK).await;
             }
@@ -65,6 +67,18 @@ impl UpstreamProvider {
         let connections = &self.connections;
         let sessions = self.sessions.as_ref().map_or(0, |sessions| sessions.count());
         connections.state.health(connections.connector.name(), connections.pids(), sessions)
+    }
+
+    /// All its tools, also the hidden ones.
+    pub(super) fn tools(&self) -> Vec<Tool> {
+        let (visibility, kind) = (&self.connections.state.visibility, ListKind::Tools);
+        let tool = |name: &Arc<str>| Tool {
+            name: self.prefix.iter().flat_map(|prefix| [prefix, kind.separator()]).chain([&**name]).collect(),
+            upstream: self.name().to_owned(),
+            upstream_name: name.to_string(),
+            hidden_because: visibility.hides(kind, name).map(|hidden| hidden.to_string()),
+        };
+        visibility.tools().iter().map(tool).collect()
     }
 
     pub(super) fn state(&self) -> &Arc<UpstreamState> {
@@ -87,6 +101,7 @@ impl UpstreamProvider {
                 connections.ready(Era::Legacy, method).await?;
             }
             if catalogs.may_support(Era::Legacy) {
+                connections.state.spend(method)?;
                 return Box::pin(sessions.call(session, request, caller, responder, permit)).await;
             }
         }
@@ -106,6 +121,7 @@ impl UpstreamProvider {
                 connections.ready(caller.era(), method).await?;
             }
             if !catalogs.may_support(caller.era()) {
+                connections.state.spend(method)?;
                 let suspended = &connections.suspended;
                 let called =
                     Box::pin(call_in_own_session(sessions, suspended, request, caller, responder, permit));
@@ -113,6 +129,7 @@ impl UpstreamProvider {
             }
         }
         let client = connections.ready(caller.era(), method).await?;
+        connections.state.spend(method)?;
         let is_set = |level| connections.log_level.lock().is_some_and(|set| set <= level);
         let needed = caller.log_level.filter(|level| !catalogs.may_support(Era::Modern) && !is_set(*level));
         if needed.is_some() {
@@ -145,7 +162,10 @@ impl UpstreamProvider {
         let too_many = || connections.state.error(method, "too many subscriptions at this upstream");
         let subscription = subscription.ok_or_else(too_many)?;
         let response = match connections.ready(era, method).await {
-            Ok(client) => subscription.taken(&client).await,
+            Ok(client) => {
+                connections.state.spend(method)?;
+                subscription.taken(&client).await
+            }
             Err(error) if caller.session.is_some() => return Err(error),
             Err(error) => Err(Failure::Closed(error.message.into())),
         };
@@ -169,6 +189,7 @@ impl UpstreamProvider {
         let Some(level) = level.filter(|_| has_log) else { return Ok(RawObject::new().to_raw()) };
         *connections.log_level.lock() = Some(level);
         let client = connections.ready(Era::Legacy, &method).await?;
+        connections.state.spend(&method)?;
         let within = Duration::from_millis(connections.state.options.upstream.timeout_ms);
         let set = client.ask(Era::Legacy, method.clone(), RawObject::one("level", &level), within).await;
         set.map_err(|failure| connections.state.error_of(&method, failure))
@@ -186,6 +207,14 @@ impl Provider for UpstreamProvider {
 
     fn prefix(&self) -> Option<&str> {
         self.prefix.as_deref()
+    }
+
+    fn hides(&self, kind: ListKind, upstream_name: &str) -> bool {
+        self.connections.state.visibility.hides(kind, upstream_name).is_some()
+    }
+
+    fn resumes(&self, request: &Request) -> bool {
+        self.connections.suspended.state_in(request).is_some()
     }
 
     fn learn_names(&self, names: Arc<dyn Names>) {

@@ -19,7 +19,7 @@ use super::transport::http::HttpConnector;
 use super::transport::stdio::StdioConnector;
 use super::transport::stdio::child::Spawner;
 use super::upstream_state::UpstreamState;
-use crate::api::{Reloaded, Upstream};
+use crate::api::{Reloaded, Tool, Upstream};
 use crate::config::{self, Instances};
 use crate::mcp::{Provider, RequestStates};
 
@@ -60,6 +60,12 @@ pub struct Upstreams {
     tasks: TaskTracker,
 }
 
+/// An upstream of a new configuration, before anything is started.
+enum Next<'a> {
+    Same(&'a Arc<UpstreamProvider>),
+    New(Arc<Connections>),
+}
+
 impl Upstreams {
     /// Starts all of them without waiting: their tools appear in their catalogs. Needs a tokio runtime.
     ///
@@ -77,42 +83,36 @@ impl Upstreams {
         Ok(upstreams)
     }
 
-    /// Changes the upstreams to those of `options`. One whose section is the same goes on. One that is
-    /// removed or changed finishes its running requests. Give [`Upstreams::providers`] to the router
-    /// afterwards.
+    /// Changes the upstreams to those of `options`. One whose section is the same goes on, with new
+    /// values of its headers. One that is removed or changed, or whose program gets a new secret, finishes
+    /// its requests in flight. Give [`Upstreams::providers`] to the router afterwards.
     ///
     /// # Errors
     /// [`UpstreamError`]; nothing was changed in that case.
     pub fn replace(&self, mut options: Vec<UpstreamOptions>) -> Result<Reloaded, UpstreamError> {
-        for (at, one) in options.iter().enumerate() {
-            one.check().map_err(UpstreamError::Option)?;
-            if options[..at].iter().any(|other| other.upstream.name == one.upstream.name) {
-                return Err(UpstreamError::Twice(one.upstream.name.clone()));
-            }
-        }
+        let changes = self.difference(&options)?;
         if options.len() > 1 {
             for one in options.iter_mut().filter(|one| one.upstream.prefix.is_none()) {
                 one.prefix = Some(one.upstream.name.clone());
             }
         }
         let mut running = self.running.lock();
-        let same = |one: &UpstreamOptions| {
-            running.iter().find(|old| old.state().options.upstream == one.upstream).cloned()
-        };
-        let connect = |one: &UpstreamOptions| match same(one) {
-            Some(_) => Ok(None),
+        let prepare = |one: &UpstreamOptions| match running.iter().find(|old| old.state().fits(one)) {
+            Some(same) => Ok(Next::Same(same)),
             None => {
                 let stop = self.stop.child_token();
-                connections(one.clone(), &self.deps, &self.spawner, stop, &self.tasks).map(Some)
+                connections(one.clone(), &self.deps, &self.spawner, stop, &self.tasks).map(Next::New)
             }
         };
-        let new = options.iter().map(connect).collect::<Result<Vec<_>, _>>()?;
-        let start = |(one, new): (&UpstreamOptions, Option<Arc<Connections>>)| match new {
-            Some(connections) => Some(UpstreamProvider::start(connections)),
-            None => Some(same(one)?.kept(one.prefix.as_deref())),
+        let prepared = options.iter().map(prepare).collect::<Result<Vec<_>, _>>()?;
+        let start = |(one, next): (&UpstreamOptions, Next<'_>)| match next {
+            Next::New(connections) => UpstreamProvider::start(connections),
+            Next::Same(same) => {
+                same.state().headers.renew();
+                same.kept(one.prefix.as_deref())
+            }
         };
-        let next: Vec<_> = options.iter().zip(new).filter_map(start).collect();
-        let changes = difference(&running, &options);
+        let next: Vec<_> = options.iter().zip(prepared).map(start).collect();
         let old = std::mem::replace(&mut *running, next.clone());
         drop(running);
         for one in old.into_iter().filter(|one| !next.iter().any(|new| Arc::ptr_eq(new.state(), one.state())))
@@ -122,10 +122,18 @@ impl Upstreams {
         Ok(changes)
     }
 
-    /// Changes that [`Upstreams::replace`] would make.
-    #[must_use]
-    pub fn difference(&self, options: &[UpstreamOptions]) -> Reloaded {
-        difference(&self.running.lock(), options)
+    /// Changes that [`Upstreams::replace`] would make. It reads the secret files.
+    ///
+    /// # Errors
+    /// What is wrong with `options`.
+    pub fn difference(&self, options: &[UpstreamOptions]) -> Result<Reloaded, UpstreamError> {
+        for (at, one) in options.iter().enumerate() {
+            one.check().map_err(UpstreamError::Option)?;
+            if options[..at].iter().any(|other| other.upstream.name == one.upstream.name) {
+                return Err(UpstreamError::Twice(one.upstream.name.clone()));
+            }
+        }
+        Ok(difference(&self.all(), options))
     }
 
     /// A fingerprint of each upstream's section, by name: equal on two nodes exactly if the sections are.
@@ -156,6 +164,12 @@ impl Upstreams {
         self.all().iter().map(|upstream| upstream.health()).collect()
     }
 
+    /// The tools of all, also the hidden ones.
+    #[must_use]
+    pub fn tools(&self) -> Vec<Tool> {
+        self.all().iter().flat_map(|upstream| upstream.tools()).collect()
+    }
+
     /// Names of the upstreams whose first start is not over.
     #[must_use]
     pub fn untried(&self) -> Vec<String> {
@@ -181,7 +195,7 @@ fn difference(running: &[Arc<UpstreamProvider>], options: &[UpstreamOptions]) ->
     for old in running {
         let new = options.iter().find(|one| one.upstream.name == old.name());
         match new {
-            Some(new) if new.upstream == old.state().options.upstream => {}
+            Some(new) if old.state().fits(new) && !old.state().headers.are_stale() => {}
             Some(_) => changes.changed.push(old.name().to_owned()),
             None => changes.removed.push(old.name().to_owned()),
         }

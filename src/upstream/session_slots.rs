@@ -1,11 +1,10 @@
 //! Processes and sessions at one upstream that belong to sessions of clients, and their limits.
 //!
-//! There is a limit for all, and one for the clients of each address. Without a free slot, the address that
+//! There is a limit for all, and one for each client. Without a free slot, the client that
 //! has reached its limit, or the one with most slots, loses its least recently used one. A slot with a
 //! running request stays.
 
 use std::collections::HashMap;
-use std::net::IpAddr;
 use std::num::NonZero;
 use std::ops::Deref;
 use std::sync::Arc;
@@ -16,6 +15,7 @@ use parking_lot::Mutex;
 use tokio::sync::Semaphore;
 
 use super::permits::{NoPermit, part_of};
+use crate::auth::ClientKey;
 use crate::util::affinity;
 
 /// Time for which one start or end delays the next one: most programs need the CPU only at first.
@@ -32,17 +32,17 @@ pub(super) struct SessionSlots<T> {
     pub(super) max: usize,
     pub(super) of_client_max: usize,
     turns: Arc<AtomicU64>,
-    /// Starts at the same time, of all addresses.
+    /// Starts at the same time, of all clients.
     starts: Arc<Semaphore>,
     held: Mutex<SlotTable<T>>,
 }
 
 struct SlotTable<T> {
     by_key: HashMap<Box<str>, Arc<SessionSlot<T>>>,
-    by_address: HashMap<IpAddr, OfAddress>,
+    by_client: HashMap<ClientKey, OfClient>,
 }
 
-struct OfAddress {
+struct OfClient {
     count: usize,
     next: Arc<Semaphore>,
 }
@@ -50,8 +50,8 @@ struct OfAddress {
 /// The slot of one session, and its content.
 pub(super) struct SessionSlot<T> {
     value: T,
-    address: IpAddr,
-    /// One session of each address is next in line for a start.
+    client: ClientKey,
+    /// One session of each client is next in line for a start.
     next: Arc<Semaphore>,
     starts: Arc<Semaphore>,
     running: AtomicUsize,
@@ -71,9 +71,9 @@ pub(super) struct TakenSlot<T> {
 }
 
 impl<T: SlotContent> SessionSlots<T> {
-    /// `max` slots, of which one address has at most `percent`, but always one.
+    /// `max` slots, of which one client has at most `percent`, but always one.
     pub(super) fn new(max: usize, percent: u32) -> SessionSlots<T> {
-        let held = SlotTable { by_key: HashMap::new(), by_address: HashMap::new() };
+        let held = SlotTable { by_key: HashMap::new(), by_client: HashMap::new() };
         let of_client_max = part_of(max, percent);
         // One CPU is left for clients.
         let processors = affinity::unpinned(std::thread::available_parallelism).map_or(1, NonZero::get);
@@ -95,29 +95,29 @@ impl<T: SlotContent> SessionSlots<T> {
     pub(super) fn take(
         &self,
         key: &str,
-        address: IpAddr,
+        client: ClientKey,
         new: impl FnOnce() -> T,
     ) -> Result<TakenSlot<T>, NoPermit> {
         let mut held = self.held.lock();
         if let Some(slot) = held.by_key.get(key) {
             return Ok(TakenSlot { slot: self.in_use(slot.clone()), evicted: None });
         }
-        let of_client = held.by_address.get(&address).map_or(0, |of| of.count);
+        let of_client = held.by_client.get(&client).map_or(0, |of| of.count);
         let evicted = if of_client >= self.of_client_max {
-            Some(held.idle_longest(address).ok_or(NoPermit::ClientFull)?)
+            Some(held.idle_longest(client).ok_or(NoPermit::ClientFull)?)
         } else if held.by_key.len() >= self.max {
-            let most = held.by_address.iter().max_by_key(|(_, of)| of.count).map(|(address, _)| *address);
-            Some(most.and_then(|address| held.idle_longest(address)).ok_or(NoPermit::Full)?)
+            let most = held.by_client.iter().max_by_key(|(_, of)| of.count).map(|(client, _)| *client);
+            Some(most.and_then(|client| held.idle_longest(client)).ok_or(NoPermit::Full)?)
         } else {
             None
         };
         let evicted = evicted.and_then(|key| held.remove(&key));
-        let of = held.by_address.entry(address);
-        let of = of.or_insert_with(|| OfAddress { count: 0, next: Arc::new(Semaphore::new(1)) });
+        let of = held.by_client.entry(client);
+        let of = of.or_insert_with(|| OfClient { count: 0, next: Arc::new(Semaphore::new(1)) });
         of.count += 1;
         let slot = Arc::new(SessionSlot {
             value: new(),
-            address,
+            client,
             next: of.next.clone(),
             starts: self.starts.clone(),
             running: AtomicUsize::new(0),
@@ -139,20 +139,20 @@ impl<T: SlotContent> SessionSlots<T> {
 }
 
 impl<T: SlotContent> SlotTable<T> {
-    /// The least recently used session of `address`.
-    fn idle_longest(&self, address: IpAddr) -> Option<Box<str>> {
-        let of_address = self.by_key.iter().filter(|(_, slot)| slot.address == address);
+    /// The least recently used session of `client`.
+    fn idle_longest(&self, client: ClientKey) -> Option<Box<str>> {
+        let of_client = self.by_key.iter().filter(|(_, slot)| slot.client == client);
         let idle =
-            of_address.filter(|(_, slot)| slot.running.load(Ordering::Relaxed) == 0 && !slot.is_needed());
+            of_client.filter(|(_, slot)| slot.running.load(Ordering::Relaxed) == 0 && !slot.is_needed());
         idle.min_by_key(|(_, slot)| slot.last_used.load(Ordering::Relaxed)).map(|(key, _)| key.clone())
     }
 
     fn remove(&mut self, key: &str) -> Option<Arc<SessionSlot<T>>> {
         let slot = self.by_key.remove(key)?;
-        if let Some(of) = self.by_address.get_mut(&slot.address) {
+        if let Some(of) = self.by_client.get_mut(&slot.client) {
             of.count -= 1;
             if of.count == 0 {
-                self.by_address.remove(&slot.address);
+                self.by_client.remove(&slot.client);
             }
         }
         Some(slot)
@@ -160,7 +160,7 @@ impl<T: SlotContent> SlotTable<T> {
 }
 
 impl<T> SessionSlot<T> {
-    /// Runs a start in its turn. A start costs CPU time, so there are few at once, and the addresses that
+    /// Runs a start in its turn. A start costs CPU time, so there are few at once, and the clients that
     /// wait take turns. A long start does not delay the others.
     pub(super) async fn in_turn<R>(&self, start: impl Future<Output = R>) -> R {
         let next = self.next.acquire().await;
@@ -221,7 +221,7 @@ mod tests {
     }
 
     fn take(slots: &Slots, key: &'static str, address: &str) -> Result<TakenSlot<&'static str>, NoPermit> {
-        slots.take(key, address.parse().unwrap(), || key)
+        slots.take(key, ClientKey::Address(address.parse().unwrap()), || key)
     }
 
     fn evicted(taken: &TakenSlot<&'static str>) -> Option<&'static str> {
@@ -283,7 +283,10 @@ mod tests {
         let slots = Slots::new(20, 100);
         let began = tokio::time::Instant::now();
         let agents = (0..20).map(|at: usize| {
-            let slot = slots.take(&at.to_string(), "127.0.0.2".parse().unwrap(), || "").unwrap().slot;
+            let slot = slots
+                .take(&at.to_string(), ClientKey::Address("127.0.0.2".parse().unwrap()), || "")
+                .unwrap()
+                .slot;
             async move { slot.in_turn(tokio::time::sleep(Duration::from_secs(2))).await }
         });
         futures_util::future::join_all(agents).await;

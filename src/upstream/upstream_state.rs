@@ -14,7 +14,8 @@ use parking_lot::Mutex;
 use tokio::sync::{Notify, broadcast};
 use tokio_util::sync::CancellationToken;
 
-use super::catalog::CatalogStore;
+use super::catalog::{CatalogStore, Visibility};
+use super::credentials::{OwnHeaders, values};
 use super::failure::{Failure, HttpRefusal};
 use super::health::{HealthCell, HealthSnapshot, UpstreamCounters};
 use super::options::UpstreamOptions;
@@ -23,8 +24,8 @@ use super::session_slots::SessionSlots;
 use crate::api::{HealthState, Upstream};
 use crate::mcp::refusal::Refusal;
 use crate::mcp::{
-    Caller, Era, Event, Method, Names, RawJson, RawObject, Request, Responder, RpcError, TASKS_EXTENSION,
-    TaskName, encode_notification,
+    Caller, Era, Event, ListKind, Method, Names, RawJson, RawObject, Request, Responder, RpcError,
+    TASKS_EXTENSION, TaskName, encode_notification,
 };
 use crate::util::timer::Deadline;
 
@@ -41,6 +42,11 @@ const NOTES_MAX: usize = 100;
 pub(super) struct UpstreamState {
     pub(super) options: UpstreamOptions,
     pub(super) catalogs: CatalogStore,
+    pub(super) visibility: Visibility,
+    /// Headers of the operator, for a URL.
+    pub(super) headers: Arc<OwnHeaders>,
+    /// Values of the environment of a program, as they were at first.
+    environment: Vec<Option<String>>,
     pub(super) counts: UpstreamCounters,
     pub(super) events: broadcast::Sender<Event>,
     /// A call could not reach it, or several in a row got no response: worth a look.
@@ -65,6 +71,9 @@ impl UpstreamState {
         let permits = RequestPermits::new(gateway.queue_requests_max as usize, gateway.client_percent_max);
         UpstreamState {
             catalogs: CatalogStore::default(),
+            visibility: Visibility::new(&options.upstream),
+            headers: Arc::new(OwnHeaders::new(options.upstream.headers.clone())),
+            environment: values(&options.upstream.env),
             counts: UpstreamCounters::of(&options.metrics, &options.upstream.name),
             options,
             events: broadcast::Sender::new(EVENTS_MAX),
@@ -81,6 +90,11 @@ impl UpstreamState {
 
     pub(super) fn name(&self) -> &str {
         &self.options.upstream.name
+    }
+
+    /// Whether it can go on as `next`: the section is the same, and so is the environment of a program.
+    pub(super) fn fits(&self, next: &UpstreamOptions) -> bool {
+        self.options.upstream == next.upstream && self.environment == values(&next.upstream.env)
     }
 
     /// Uses these names from now on.
@@ -116,7 +130,7 @@ impl UpstreamState {
     fn permit(&self, request: &Request, caller: &Caller) -> Result<RequestPermit, RpcError> {
         self.counts.calls.add(1);
         let RequestPermits { max, of_client_max, .. } = *self.permits;
-        let permit = self.permits.take(caller.address).map_err(|none| match none {
+        self.permits.take(caller.key()).map_err(|none| match none {
             NoPermit::Full => {
                 let reason =
                     format!("{max} requests are already in flight there (gateway.queue_requests_max)");
@@ -129,16 +143,20 @@ impl UpstreamState {
                 );
                 self.refused(&request.method, Refusal::ClientRequestsFull, &reason)
             }
-        })?;
-        match self.options.budget.take() {
-            Ok(()) => Ok(permit),
-            Err(retry_after_ms) => {
-                let reason = "the cluster's budget of requests to it is used up (erlmcp-node budget show)";
-                let mut data = self.outcome(false);
-                data["retryAfterMs"] = retry_after_ms.into();
-                Err(self.refused(&request.method, Refusal::UpstreamBudget, reason).with_data(&data))
-            }
-        }
+        })
+    }
+
+    /// Counts a request of a client against the budget of this upstream, just before it is sent.
+    ///
+    /// # Errors
+    /// The budget is used up.
+    pub(super) fn spend(&self, method: &str) -> Result<(), RpcError> {
+        self.options.budget.take().map_err(|retry_after_ms| {
+            let reason = "the cluster's budget of requests to it is used up (erlmcp-node budget show)";
+            let mut data = self.outcome(false);
+            data["retryAfterMs"] = retry_after_ms.into();
+            self.refused(method, Refusal::UpstreamBudget, reason).with_data(&data)
+        })
     }
 
     /// Keeps the permit of a request for a while that was given up and that the upstream may still be at.
@@ -222,7 +240,7 @@ impl UpstreamState {
         self.refused(method, refusal, &reason)
     }
 
-    /// Serves a request within the limits that hold for every transport: admitted names, permits, time,
+    /// Serves a request within the limits that hold for every transport: permits, time,
     /// cancellation. `work` takes the permit and holds it until the upstream is done with the request.
     pub(super) async fn bounded<F: Future<Output = Result<RawJson, RpcError>>>(
         &self,
@@ -232,12 +250,6 @@ impl UpstreamState {
         work: impl FnOnce(RequestPermit) -> F,
     ) -> Result<RawJson, RpcError> {
         let permit = self.permit(request, caller)?;
-        if request.method == Method::ToolsCall {
-            let name = request.params.text("name").unwrap_or_default();
-            if !self.options.admits(&name) {
-                return Err(RpcError::invalid_params(format!("Unknown tool: {name}")));
-            }
-        }
         self.in_time(request, responder, pin!(work(permit))).await
     }
 
@@ -288,7 +300,9 @@ impl UpstreamState {
     /// Converts a notification about resources or tasks into an event; false if it is another one.
     pub(super) fn on_event(&self, method: &Method, params: &RawObject) -> bool {
         if *method == Method::ResourceUpdated {
-            if let Some(uri) = params.text("uri") {
+            if let Some(uri) = params.text("uri")
+                && self.visibility.hides(ListKind::Resources, &uri).is_none()
+            {
                 self.tell(Event::ResourceUpdated { uri: uri.into() });
             }
             return true;
@@ -334,6 +348,7 @@ impl UpstreamState {
         let missing = bridged.map(|(name, _)| ((*name).to_owned(), NOT_BRIDGED.map(str::to_owned).into()));
         Upstream {
             missing: missing.collect(),
+            warnings: self.visibility.warnings(),
             name: self.name().to_owned(),
             transport: transport.to_owned(),
             state: worst.map_or(HealthState::Starting, |snapshot| snapshot.state),

@@ -4,7 +4,8 @@ import json
 import sys
 import time
 
-from node import ROOT, TIMEOUT, call_tool, wait_for
+from node import ROOT, TIMEOUT, call_tool, request, tool_request, wait_for
+from test_upstream_commands import FAKE, program
 
 FAKE = ROOT / "tests" / "upstream" / "fake_stdio.py"
 A_SECOND, BURST = 20, 6
@@ -73,3 +74,20 @@ def test_all_nodes_together_stay_within_a_budget_also_after_a_restart(new_cluste
     wait_for("the budget is gone on every node", lambda: not flood(0.5)[2])
     done = cluster.cli("budget", "set", "slow", "--rate", "5000")
     assert done.returncode == 2 and "5000/h" in done.stderr, done
+
+
+def test_requests_that_are_not_sent_use_no_budget(new_node, tmp_path):
+    config = tmp_path / "cluster.toml"
+    config.write_text(program("up", FAKE, more='deny = ["die"]') + program("gone", command="/nonexistent"))
+    node = new_node(config=config)
+    node.init()
+    node.start().wait_ready()
+
+    def status(tool):
+        body, headers = tool_request(tool, {"text": "x"})
+        return request(f"{node.url}/mcp", body.encode(), headers)[0]
+
+    for name in ["gone", "up"]:
+        assert node.run("budget", "set", name, "--rate", "1/h", "--burst", "3").returncode == 0
+    wait_for("the budgets are in force", lambda: status("up__echo") == 503)
+    assert {status(tool) for tool in ["up__die", "up__unknown", "gone__echo"] * 10} == {200}

@@ -102,3 +102,17 @@ def test_calls_whose_clients_do_not_come_back_are_cancelled_and_take_nothing(new
     assert call_tool(node.url, "old__add", {"a": 1, "b": 2})["structuredContent"] == {"result": 3}, "others are served"
     wait_for("no call is left", lambda: running() == 0)
     wait_for("the memory is free", lambda: memory_mb() < before + 8)
+
+
+def test_a_call_that_goes_on_does_not_count_again_for_the_rate_of_its_tool(new_node, tmp_path):
+    path = config(tmp_path, f'command = "{sys.executable}"\nargs = ["{FAKE}", "--eras", "legacy"]')
+    path.write_text(path.read_text() + '[limits]\nenabled = true\nexempt = []\ntools = ["survey=1"]\n')
+    node = new_node(config=path)
+    node.init()
+    node.start().wait_ready()
+    arguments = {"rounds": 20, "each": 1}
+    result = send(node.url, "old__survey", arguments)
+    while result["resultType"] == "input_required":
+        responses = {key: {"action": "accept", "content": {"name": "x"}} for key in result["inputRequests"]}
+        result = send(node.url, "old__survey", arguments, requestState=result["requestState"], inputResponses=responses)
+    assert len(result["answers"]) == 20

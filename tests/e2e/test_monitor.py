@@ -68,8 +68,7 @@ def test_every_node_and_prometheus_report_the_number_that_the_client_counted(new
         return sums["missing_nodes"], sums["messages_received"], sums["messages_refused"], sums["requests_failed"]
 
     refused = {"bad_request": 300, "not_found": 200}
-    # A message that is not JSON is none.
-    messages = calls + refused["not_found"]
+    messages = calls + sum(refused.values())
     wanted = [], messages, refused, {"-32602": 4 * UNKNOWN}
     with measured.timed("reported_s"):
         for node in nodes:

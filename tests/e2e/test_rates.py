@@ -145,11 +145,11 @@ def test_an_address_that_goes_on_is_blocked_shown_and_unblocked(limited):
     done = node.run("limits", "unblock", "127.0.0.9", "--url", node.url)
     assert done.returncode == 1 and "127.0.0.9 is not blocked on this node" in done.stderr, done
 
-    # What a proxy forwards that nobody has named is not held against it.
+    # Any client can claim to be a proxy.
     forwarded = call().replace(b"Host: localhost", b"Host: localhost\r\nX-Forwarded-For: 203.0.113.7")
     proxy = Client(node.base, "127.0.0.5")
     assert list(proxy.statuses(forwarded * 30, 30)).count(429) > 10
-    assert not shown()["blocked"], shown()
+    assert [one["address"] for one in shown()["blocked"]] == ["127.0.0.5"], shown()
     assert node.log_text().count("http.trusted_proxies") == 1, node.log_text()
 
 

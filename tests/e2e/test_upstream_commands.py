@@ -70,7 +70,7 @@ def test_upstreams_change_while_clients_call_and_nothing_fails(new_node, tmp_pat
     tried = node.run("reload", "--dry-run")
     assert "new: added" in tried.stdout and "removed__echo" in tools(node), "a dry run changes nothing"
     done = node.run("reload")
-    assert done.returncode == 0 and done.stdout == tried.stdout, done.stderr
+    assert done.returncode == 0 and done.stdout == tried.stdout.replace("dry run, nothing was applied: ", "") != tried.stdout, done
     for part in ["new: added", "removed: removed", "changed: changed", "Restart the node for: raft.heartbeat_ms"]:
         assert part in done.stdout, done.stdout
     wait_for("the new tools", lambda: "added__echo" in (now := tools(node)) and not {"removed__echo", "changed__echo"} & now)

@@ -61,7 +61,6 @@ impl Fake {
             "flood",
             "work",
             "push",
-            "params",
             "speak_late",
             "task",
         ];
@@ -140,7 +139,6 @@ impl Fake {
         let text = match &*name {
             "echo" => return Ok(raw(&json!({ "content": [], "echo": arguments }))),
             "task" => return Ok(raw(&json!({ "resultType": "task", "taskId": "t1" }))),
-            "params" => format!("{:?}", request.param_headers),
             "wait" | "wait_again" => self.wait(responder).await,
             "progress" => {
                 for n in 0..count {

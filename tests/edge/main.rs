@@ -23,6 +23,7 @@ mod modern;
 #[path = "../common/open_files.rs"]
 mod open_files;
 mod parked;
+mod phases;
 mod proxies;
 mod rates;
 mod refusals;

@@ -169,10 +169,10 @@ async fn annotated_parameters_must_be_in_the_headers() {
     sent.push(("Mcp-Param-Region", "=?base64?SGVsbG8=?="));
     // It gets through to the provider, which knows no such tool.
     assert_eq!(wire.post(&sent, &called).await.error(), (200, -32_602));
-    let mut sent = headers("tools/call", Some("params"));
-    sent.push(("Mcp-Param-Other", "x"));
-    let passed = wire.post(&sent, &body("tools/call", tool("params", json!({})))).await;
-    assert_eq!(passed.json()["result"]["content"][0]["text"], r#"[("other", "x")]"#);
+    // The check belongs to the tool, under each of its names.
+    let by_other_name = body("tools/call", tool("fake__region", json!({ "region": "Hello" })));
+    let refused = wire.post(&headers("tools/call", Some("fake__region")), &by_other_name).await;
+    assert_eq!((refused.error(), server.fake.served()), ((400, -32_020), 1));
 }
 
 #[tokio::test]

@@ -3,17 +3,81 @@
 use erlmcp::telemetry::metrics::Metric;
 use serde_json::json;
 
-use crate::fake::in_time;
+use crate::fake::{in_time, until};
 use crate::modern::{ask, tool};
 use crate::server::Server;
+use crate::transports::{ALL, Age, Client, Transport};
 
-#[tokio::test]
-async fn a_client_that_sends_too_fast_gets_an_error_for_each_message_and_keeps_its_session() {
-    let server = Server::with(|config| {
+async fn with_one_message_per_second() -> Server {
+    Server::with(|config| {
         (config.limits.enabled, config.limits.exempt) = (true, Vec::new());
         config.limits.messages_per_second = 1;
     })
-    .await;
+    .await
+}
+
+/// Sends `message` until the node has refused one for its rate.
+async fn exceed(server: &Server, client: &Client, message: &serde_json::Value) {
+    let refused = || server.recorder.metrics().by_label(Metric::MessagesRefused).get("too_fast").copied();
+    let (before, first) = (refused(), server.total(Metric::MessagesReceived));
+    for sent in 1..=50 {
+        client.write(message.clone());
+        until("it is read", || server.total(Metric::MessagesReceived) >= first + sent).await;
+        if refused() != before {
+            return;
+        }
+    }
+    panic!("{message} counts for nothing");
+}
+
+#[tokio::test]
+async fn invalid_messages_and_those_that_end_no_work_count_against_the_rate() {
+    for message in [
+        json!("no message"),
+        json!({ "jsonrpc": "2.0", "id": 1, "method": "ping", "Method": "x" }),
+        json!({ "jsonrpc": "2.0", "id": "never asked", "result": {} }),
+        json!({ "jsonrpc": "2.0", "method": "notifications/cancelled", "params": { "requestId": 99 } }),
+        json!({ "jsonrpc": "2.0", "id": 1, "method": "tools/list" }),
+    ] {
+        for transport in [Transport::Http, Transport::WebSocket] {
+            let server = with_one_message_per_second().await;
+            exceed(&server, &Client::connect(&server, transport, Age::Legacy).await, &message).await;
+        }
+    }
+}
+
+#[tokio::test]
+async fn above_its_rate_a_client_can_still_cancel_a_call_and_respond_to_a_server_request() {
+    let note = json!({ "jsonrpc": "2.0", "method": "notifications/initialized" });
+    for (transport, age, tool) in ALL.into_iter().flat_map(|transport| {
+        [(transport, Age::Legacy, "wait"), (transport, Age::Legacy, "ask"), (transport, Age::Modern, "wait")]
+    }) {
+        // It closes its stream instead.
+        if (transport, age) == (Transport::Http, Age::Modern) {
+            continue;
+        }
+        let server = with_one_message_per_second().await;
+        let mut client = Client::without_session(&server, transport, age);
+        if age == Age::Legacy {
+            client.initialize("2025-11-25").await;
+        }
+        let id = client.call(tool, json!({}));
+        server.fake.until_running(1).await;
+        let ending = match tool {
+            "ask" => json!({ "jsonrpc": "2.0", "id": client.next().await["id"], "result": {} }),
+            _ => {
+                json!({ "jsonrpc": "2.0", "method": "notifications/cancelled", "params": { "requestId": id } })
+            }
+        };
+        exceed(&server, &client, &note).await;
+        client.write(ending);
+        server.fake.until_running(0).await;
+    }
+}
+
+#[tokio::test]
+async fn a_client_that_sends_too_fast_gets_an_error_for_each_message_and_keeps_its_session() {
+    let server = with_one_message_per_second().await;
     let (session, mut wire) = (server.session().await, server.wire().await);
     let ping = |id: u32| json!({ "jsonrpc": "2.0", "id": id, "method": "ping" }).to_string();
     let mut refused = 0;

@@ -9,7 +9,7 @@ use erlmcp::config::ServiceConfig;
 use erlmcp::mcp::{Provider, raw};
 use erlmcp::monitor::Recorder;
 use erlmcp::net::{self, Clients, Ending, Listener, ListenerOptions};
-use erlmcp::pipeline::{LISTENERS_MAX, Pipeline, PipelineOptions};
+use erlmcp::pipeline::{LISTENERS_MAX, Pipeline, PipelineOptions, Snapshot};
 use erlmcp::router::{Router, TaskKey};
 use erlmcp::telemetry::Traces;
 use erlmcp::telemetry::metrics::Metric;
@@ -103,6 +103,7 @@ impl Server {
             relay: None,
             traces: Traces::default(),
             budget,
+            snapshots: tokio::sync::watch::channel(Snapshot::new(router.routes(), &config)).1,
             router,
             recorder: recorder.clone(),
             server_info: raw(&json!({ "name": "test", "version": "1" })),

@@ -16,7 +16,7 @@ use crate::server::Server;
 use crate::wire::Wire;
 
 #[derive(Clone, Copy, Debug, PartialEq)]
-enum Transport {
+pub enum Transport {
     Http,
     Tcp,
     WebSocket,
@@ -24,15 +24,15 @@ enum Transport {
 }
 
 #[derive(Clone, Copy, Debug, PartialEq)]
-enum Age {
+pub enum Age {
     Legacy,
     Modern,
 }
 
-const ALL: [Transport; 4] = [Transport::Http, Transport::Tcp, Transport::WebSocket, Transport::Sse];
+pub const ALL: [Transport; 4] = [Transport::Http, Transport::Tcp, Transport::WebSocket, Transport::Sse];
 
 /// A client, whatever carries its messages.
-struct Client {
+pub struct Client {
     age: Age,
     transport: Transport,
     next: u64,
@@ -41,7 +41,16 @@ struct Client {
 }
 
 impl Client {
-    async fn connect(server: &Server, transport: Transport, age: Age) -> Client {
+    pub async fn connect(server: &Server, transport: Transport, age: Age) -> Client {
+        let mut client = Client::without_session(server, transport, age);
+        if age == Age::Legacy {
+            client.initialize("2025-11-25").await;
+            client.notify("notifications/initialized", json!({}));
+        }
+        client
+    }
+
+    pub fn without_session(server: &Server, transport: Transport, age: Age) -> Client {
         let ((write, messages), (replies, read)) = (mpsc::channel(99), mpsc::channel(99));
         match transport {
             Transport::Http => drop(tokio::spawn(by_http(server.address, messages, replies))),
@@ -49,16 +58,19 @@ impl Client {
             Transport::WebSocket => drop(tokio::spawn(by_websocket(server.address, messages, replies))),
             Transport::Sse => drop(tokio::spawn(by_sse(server.address, messages, replies))),
         }
-        let mut client = Client { age, transport, next: 0, write, read };
-        if age == Age::Legacy {
-            let capabilities = json!({ "elicitation": {} });
-            let params = json!({ "protocolVersion": "2025-11-25", "capabilities": capabilities,
-                "clientInfo": { "name": "test", "version": "1" } });
-            let opened = client.ask("initialize", params).await;
-            assert_eq!(opened["result"]["protocolVersion"], "2025-11-25", "{opened}");
-            client.notify("notifications/initialized", json!({}));
-        }
-        client
+        Client { age, transport, next: 0, write, read }
+    }
+
+    pub async fn initialize(&mut self, version: &str) {
+        let params = json!({ "protocolVersion": version, "capabilities": { "elicitation": {} },
+            "clientInfo": { "name": "test", "version": "1" } });
+        let opened = self.ask("initialize", params).await;
+        assert_eq!(opened["result"]["protocolVersion"], version, "{opened}");
+    }
+
+    /// Sends a message, or a batch, as it is.
+    pub fn write(&self, message: Value) {
+        self.write.try_send(message).unwrap();
     }
 
     /// Sends a request and returns its id.
@@ -74,19 +86,19 @@ impl Client {
         self.next
     }
 
-    fn call(&mut self, tool: &str, arguments: Value) -> u64 {
+    pub fn call(&mut self, tool: &str, arguments: Value) -> u64 {
         self.send("tools/call", json!({ "name": tool, "arguments": arguments }))
     }
 
-    fn notify(&self, method: &str, params: Value) {
+    pub fn notify(&self, method: &str, params: Value) {
         self.write.try_send(json!({ "jsonrpc": "2.0", "method": method, "params": params })).unwrap();
     }
 
-    async fn next(&mut self) -> Value {
+    pub async fn next(&mut self) -> Value {
         in_time("a message", self.read.recv()).await.expect("the connection has ended")
     }
 
-    async fn ask(&mut self, method: &str, params: Value) -> Value {
+    pub async fn ask(&mut self, method: &str, params: Value) -> Value {
         let id = self.send(method, params);
         let reply = self.next().await;
         assert_eq!(reply["id"], id, "{reply}");
@@ -106,7 +118,8 @@ async fn by_http(address: SocketAddr, mut messages: mpsc::Receiver<Value>, repli
             let (method, params) = (message["method"].as_str().unwrap_or_default(), &message["params"]);
             if params["_meta"].is_object() {
                 headers.extend([("mcp-protocol-version", "2026-07-28"), ("mcp-method", method)]);
-                let name = params["name"].as_str().or(params["uri"].as_str());
+                let member = erlmcp::mcp::Method::from(method).name_header().map(|header| header.member);
+                let name = member.and_then(|member| params[member].as_str());
                 headers.extend(name.map(|name| ("mcp-name", name)));
             } else if let Some(id) = &known {
                 headers.extend([("mcp-session-id", &**id), ("mcp-protocol-version", "2025-11-25")]);

@@ -299,7 +299,15 @@ async fn call(router: &Router, name: &str) -> Result<String, RpcError> {
     let client = Client::legacy();
     let request = client.request("tools/call", &json!({"name": name, "arguments": {}}).to_string());
     let (responder, _outbox) = Responder::new(None, CancellationToken::new());
-    router.routes().serve(&request, &client.caller, &responder).await.map(|result| result.get().to_owned())
+    if router.routes().must_wait(Era::Legacy, &request) {
+        router.routes().started(Era::Legacy).await;
+    }
+    router
+        .routes()
+        .resolve(client.caller.era(), Some(&request))
+        .serve(&request, &client.caller, &responder)
+        .await
+        .map(|result| result.get().to_owned())
 }
 
 #[tokio::test]
@@ -369,7 +377,11 @@ async fn one_hung_upstream_delays_no_other() {
         let (request, router, caller) = (client.request(method, params), &router, &client.caller);
         async move {
             let (responder, _outbox) = Responder::new(None, CancellationToken::new());
-            let reply = router.routes().serve(&request, caller, &responder).await;
+            let reply = router
+                .routes()
+                .resolve(caller.era(), Some(&request))
+                .serve(&request, caller, &responder)
+                .await;
             reply.map(|result| result.get().to_owned())
         }
     };

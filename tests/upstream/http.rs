@@ -60,6 +60,23 @@ async fn modern_requests_carry_the_headers_that_their_bodies_imply() {
 }
 
 #[tokio::test]
+async fn an_argument_replaces_no_header_of_the_operator_and_an_ambiguous_one_is_not_sent() {
+    let server = serve("modern").await;
+    let mut options = at(&server.url);
+    options.upstream.headers.insert("Mcp-Param-Region".to_owned(), "ours".to_owned());
+    let (upstreams, provider) = start_one(options);
+    catalog_where(&provider, Era::Modern, |catalog| !catalog.tools.items.is_empty()).await;
+    for client in [Client::modern(), Client::legacy()] {
+        client.call(&provider, "echo", r#"{"region":"theirs"}"#).await.result();
+        let refused = client.call(&provider, "echo", r#"{"region":"us","region":"eu"}"#).await;
+        assert_eq!(refused.error().code, -32602);
+    }
+    let sent = server.fake.of_method("tools/call");
+    assert!(sent.len() == 2 && sent.iter().all(|seen| seen.headers["mcp-param-region"] == "ours"));
+    upstreams.stop().await;
+}
+
+#[tokio::test]
 async fn each_client_session_has_its_own_session_there_opened_as_the_client_opened_ours() {
     let server = serve("legacy").await;
     let (upstreams, provider) = start_one(at(&server.url));

@@ -28,6 +28,7 @@ mod once;
 mod open_files;
 mod quirky;
 mod responses;
+mod rules;
 mod shares;
 mod stdio;
 mod support;

@@ -400,13 +400,16 @@ async fn log_messages_reach_the_running_call_according_to_its_level() {
 }
 
 #[tokio::test]
-async fn a_denied_tool_is_neither_listed_nor_called() {
+async fn a_denied_tool_is_not_listed_and_is_hidden_from_the_router() {
     let mut options = fake("up", &[]);
     options.upstream.deny = vec!["d*".into()];
     let (upstreams, provider) = start_one(options);
     let catalog = catalog_where(&provider, Era::Legacy, |catalog| !catalog.tools.items.is_empty()).await;
     assert!(!names(&catalog).iter().any(|name| name.starts_with('d')));
-    assert_eq!(Client::legacy().call(&provider, "die", "{}").await.error().code, -32602);
+    assert!(
+        provider.hides(erlmcp::mcp::ListKind::Tools, "die")
+            && !provider.hides(erlmcp::mcp::ListKind::Tools, "echo")
+    );
     upstreams.stop().await;
 }
 

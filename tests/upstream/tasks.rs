@@ -9,7 +9,7 @@ use erlmcp::config::ServiceConfig;
 use erlmcp::mcp::{Era, raw};
 use erlmcp::monitor::Recorder;
 use erlmcp::net::{self, Ending, Listener, ListenerOptions};
-use erlmcp::pipeline::{LISTENERS_MAX, Pipeline, PipelineOptions};
+use erlmcp::pipeline::{LISTENERS_MAX, Pipeline, PipelineOptions, Snapshot};
 use erlmcp::router::{Router, TaskKey};
 use erlmcp::transport::{HttpProtocol, HttpService};
 use erlmcp::upstream::{UpstreamOptions, Upstreams};
@@ -38,11 +38,13 @@ impl Node {
         let socket = net::bind("127.0.0.1:0".parse().unwrap(), 64, 0).unwrap();
         let address = socket.local_addr().unwrap();
         let key = TaskKey::random();
+        let router = Router::start(vec![provider], std::time::Duration::ZERO, key, Arc::default(), &stop);
         let pipeline = Pipeline::start(PipelineOptions {
             traces: Default::default(),
             relay: None,
             budget: SharedBudget::default(),
-            router: Router::start(vec![provider], std::time::Duration::ZERO, key, Arc::default(), &stop),
+            snapshots: tokio::sync::watch::channel(Snapshot::new(router.routes(), &config)).1,
+            router,
             recorder: recorder.clone(),
             server_info: raw(&json!({ "name": "test", "version": "1" })),
             node_id: 7,

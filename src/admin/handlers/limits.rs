@@ -12,7 +12,7 @@ use crate::api::{LimitsReport, Unblock};
 
 /// `GET /cluster/limits`: addresses that this node has refused or blocked for their rates.
 pub(crate) async fn show(State(admin): State<Arc<Admin>>) -> Json<LimitsReport> {
-    Json(admin.rates.as_ref().map(|rates| rates.report()).unwrap_or_default())
+    Json(admin.rates.get().map(|rates| rates.report()).unwrap_or_default())
 }
 
 /// `POST /cluster/limits {"unblock":ADDRESS}`.
@@ -23,7 +23,7 @@ pub(crate) async fn unblock(
     let Ok(blocked) = unblock.parse() else {
         return Err(AdminRefusal(StatusCode::BAD_REQUEST, format!("{unblock:?} is not an IP address")));
     };
-    let done = match admin.rates.as_ref().is_some_and(|rates| rates.unblock(blocked)) {
+    let done = match admin.rates.get().is_some_and(|rates| rates.unblock(blocked)) {
         true => Ok(Json(Unblock { unblock })),
         false => Err(AdminRefusal(StatusCode::CONFLICT, format!("{blocked} is not blocked on this node"))),
     };

@@ -94,6 +94,8 @@ metrics! {
     Messages {
         /// Messages received from clients
         MessagesReceived: Counter = "erlmcp_messages_received";
+        /// Messages that passed the access rules and the rates of tools
+        MessagesAuthorized: Counter = "erlmcp_messages_authorized";
         /// Messages sent to clients
         MessagesSent: Counter = "erlmcp_messages_sent";
         /// Messages refused before they were served, by reason

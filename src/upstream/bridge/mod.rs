@@ -24,7 +24,6 @@ fn with_params(request: &Request, params: RawObject) -> Request {
         method: request.method.clone(),
         params,
         meta: Meta { progress_token, span, ..Meta::default() },
-        param_headers: Vec::new(),
     }
 }
 

@@ -99,8 +99,7 @@ async fn ask(
         )));
     }
     let params = members.object("params").unwrap_or_default();
-    let mut server_request =
-        Request { id: Id::from_number(0), method, params, meta: Meta::default(), param_headers: Vec::new() };
+    let mut server_request = Request { id: Id::from_number(0), method, params, meta: Meta::default() };
     check_server_request(caller, responder.accepts_requests(), &server_request).map_err(|failure| {
         Failure::Refused(RpcError::internal(format!("the upstream requests input: {}", failure.message)))
     })?;

@@ -47,7 +47,7 @@ struct SuspendedCall {
     /// Input requests without a response, by their id.
     open: BTreeMap<String, Request>,
     /// The client must send the same request again.
-    asked_by: Arc<str>,
+    asked_by: crate::auth::Principal,
     method: Method,
     params: Value,
     /// Ends it if the client does not come back.
@@ -232,8 +232,8 @@ impl SuspendedCall {
 
 /// The params that a client repeats when it responds.
 fn repeated(params: &RawObject) -> Value {
-    let input_timeout =
+    let repeated =
         params.iter().filter(|(name, _)| !["_meta", "inputResponses", "requestState"].contains(name));
     let read = |value: &RawJson| serde_json::from_str(value.get()).unwrap_or_default();
-    Value::Object(input_timeout.map(|(name, value)| (name.to_owned(), read(value))).collect())
+    Value::Object(repeated.map(|(name, value)| (name.to_owned(), read(value))).collect())
 }

@@ -3,7 +3,9 @@
 mod changes;
 mod reader;
 mod store;
+mod visibility;
 
 pub(super) use changes::{ListChanges, ListChangesReader};
 pub(super) use reader::collect;
 pub(super) use store::{CatalogStore, Lists, ServerDescription};
+pub(super) use visibility::Visibility;

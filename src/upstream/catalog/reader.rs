@@ -13,7 +13,6 @@ use tokio::time::Instant;
 
 use crate::mcp::{Item, ListKind, Method, RawJson, RawObject, code};
 use crate::upstream::failure::Failure;
-use crate::upstream::options::UpstreamOptions;
 
 use super::store::{Lists, ServerDescription};
 
@@ -35,7 +34,7 @@ type SendRequest<'a> = dyn Fn(Method, RawObject) -> BoxFuture<'a, Result<RawJson
 #[derive(Default)]
 pub(in crate::upstream) struct ListReading {
     /// Lists that were read, to the end.
-    read: Vec<(ListKind, Vec<Item>)>,
+    pub(in crate::upstream) read: Vec<(ListKind, Vec<Item>)>,
     /// Lists that were not, and why.
     pub(in crate::upstream) failed: Vec<(ListKind, Failure)>,
     /// Entries that no client would take, and lists that were not declared: a line for operators each.
@@ -51,15 +50,14 @@ impl ListReading {
     }
 }
 
-/// Reads those of `kinds` that `description` declares; tools only as far as `options` allow them. An upstream
-/// that declares no list at all is still asked for its tools.
+/// Reads those of `kinds` that `description` declares. An upstream that declares no list at all is still
+/// asked for its tools.
 ///
 /// # Errors
 /// The connection is over.
 pub(in crate::upstream) async fn collect(
     ask: &SendRequest<'_>,
     description: &ServerDescription,
-    options: &UpstreamOptions,
     kinds: &[ListKind],
 ) -> Result<ListReading, Failure> {
     let mut reading = ListReading::default();
@@ -84,10 +82,7 @@ pub(in crate::upstream) async fn collect(
         let Some((kind, is_declared, read)) = next else { break };
         open.retain(|other| *other != kind);
         match read {
-            Ok((mut items, notes)) => {
-                if kind == ListKind::Tools {
-                    items.retain(|tool| options.admits(&tool.key));
-                }
+            Ok((items, notes)) => {
                 reading.notes.extend(notes);
                 if !is_declared && !items.is_empty() {
                     reading
@@ -158,7 +153,6 @@ async fn collect_one(ask: &SendRequest<'_>, kind: ListKind) -> Result<(Vec<Item>
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::config;
     use crate::mcp::RpcError;
     use futures_util::FutureExt;
     use std::sync::atomic::{AtomicUsize, Ordering};
@@ -178,8 +172,7 @@ mod tests {
                 capabilities: RawObject::parse(capabilities).unwrap(),
                 instructions: None,
             };
-            let options = UpstreamOptions::new(config::Upstream::new("up"), config::Gateway::default());
-            collect(&ask, &description, &options, &ListKind::ALL).await
+            collect(&ask, &description, &ListKind::ALL).await
         }
     }
 

@@ -130,7 +130,7 @@ pub(super) fn own_request(era: Era, method: Method, mut params: RawObject) -> Re
         params.set("_meta", raw(&own));
         meta.protocol_version = Some(MODERN_LATEST.as_str().into());
     }
-    Request { id: Id::from_number(0), method, params, meta, param_headers: Vec::new() }
+    Request { id: Id::from_number(0), method, params, meta }
 }
 
 /// Reads the result of `server/discover`.

@@ -132,7 +132,10 @@ impl Connections {
     pub(crate) async fn ready(&self, era: Era, method: &Method) -> Result<Arc<McpClient>, RpcError> {
         match self.availability.now(era) {
             Some(client) => Ok(client),
-            None => Box::pin(self.wait_until_ready(era, method)).await,
+            None => {
+                let ready = Box::pin(self.stop.run_until_cancelled(self.wait_until_ready(era, method))).await;
+                ready.unwrap_or_else(|| Err(self.state.down(method, "it was stopped; try again")))
+            }
         }
     }
 

@@ -207,7 +207,7 @@ impl SessionConnections {
                 ended: session.ended().child_token(),
             }
         };
-        let taken = self.slots.take(session.key(), caller.address, new);
+        let taken = self.slots.take(session.key(), caller.key(), new);
         let TakenSlot { slot, evicted } =
             taken.map_err(|none| state.no_session(method, none, &self.slots, self.key))?;
         if let Some(evicted) = evicted {

@@ -22,7 +22,7 @@ const CHECK_MAX: Duration = Duration::from_secs(9);
 /// One step of a test.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct CheckStep {
-    /// `settings`, `handshake`, `lists` or `stderr`.
+    /// `settings`, `handshake`, `lists`, `warning` or `stderr`.
     pub name: &'static str,
     /// Time that it took, in milliseconds.
     pub took_ms: u64,
@@ -30,6 +30,11 @@ pub struct CheckStep {
     pub text: String,
     /// Whether it worked.
     pub is_ok: bool,
+}
+
+impl CheckStep {
+    /// Name of a finding that does not fail the test.
+    pub const WARNING: &str = "warning";
 }
 
 /// Tests the upstream of `options` in at most 10 s, and passes each step to `report`. Returns whether clients
@@ -55,7 +60,11 @@ pub async fn check_upstream(options: UpstreamOptions, report: &mut (dyn FnMut(Ch
         }
         say("handshake", Ok(described(&found)));
         let listed = count_lists(&connections, &found).await;
-        say("lists", listed.map_err(|failure| failure.for_log()))
+        let is_ok = say("lists", listed.map_err(|failure| failure.for_log()));
+        for warning in connections.state.visibility.warnings().into_iter().filter(|_| is_ok) {
+            say(CheckStep::WARNING, Ok(warning));
+        }
+        is_ok
     };
     let is_ok = match tokio::time::timeout(CHECK_MAX, steps).await {
         Ok(is_ok) => is_ok,
@@ -106,7 +115,8 @@ async fn count_lists(connections: &Connections, found: &[SharedConnection]) -> R
     };
     let mut lists = Lists::default();
     let ask = |method, params| shared.client.ask(era, method, params, START_TIMEOUT).boxed();
-    let mut reading = collect(&ask, description, &connections.state.options, &ListKind::ALL).await?;
+    let mut reading = collect(&ask, description, &ListKind::ALL).await?;
+    connections.state.visibility.apply(era, &mut reading.read);
     reading.put_into(&mut lists);
     let [tools, prompts, resources, templates] = lists.map(|list| list.len());
     let mut text = format!("{tools} tools, {prompts} prompts, {} resources", resources + templates);

@@ -232,7 +232,10 @@ impl Supervisor {
         for era in &self.eras {
             let Some(description) = shared.description(*era) else { continue };
             let ask = |method, params| shared.client.ask(*era, method, params, START_TIMEOUT).boxed();
-            let mut reading = collect(&ask, description, &state.options, kinds).await?;
+            let mut reading = collect(&ask, description, kinds).await?;
+            for warning in state.visibility.apply(*era, &mut reading.read) {
+                tracing::warn!(upstream = state.name(), "{warning}; see: erlmcp-node tools list");
+            }
             // Others may have been read meanwhile.
             let newest = state.catalogs.newest(*era);
             let mut lists: Lists = ListKind::ALL.map(|kind| newest.list(kind).items.clone());

@@ -105,7 +105,11 @@ impl Person {
                 let request = client.request(&method, &params.to_string());
                 let (responder, mut out) = Responder::new(asks.clone(), cancelled.clone());
                 let serving = async {
-                    let outcome = router.routes().serve(&request, caller, &responder).await;
+                    let outcome = router
+                        .routes()
+                        .resolve(caller.era(), Some(&request))
+                        .serve(&request, caller, &responder)
+                        .await;
                     drop(responder);
                     outcome
                 };

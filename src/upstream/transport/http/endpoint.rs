@@ -91,7 +91,7 @@ impl Endpoint {
     ///
     /// # Errors
     /// A file with certificates that cannot be used.
-    pub(super) fn new(options: &UpstreamOptions) -> Result<Endpoint, String> {
+    pub(super) fn new(options: &UpstreamOptions, headers: Arc<OwnHeaders>) -> Result<Endpoint, String> {
         let uri: Option<Uri> = options.upstream.url.as_deref().and_then(|url| url.parse().ok());
         let uri = uri.unwrap_or_else(|| Uri::from_static("http://invalid.invalid/"));
         let proxy = proxy(&uri);
@@ -115,7 +115,7 @@ impl Endpoint {
             moved: Arc::default(),
             room: Arc::new(Semaphore::new(ROOM_KIB)),
             cookies: None,
-            headers: Arc::new(OwnHeaders::new(options.upstream.headers.clone())),
+            headers,
             bytes_max: options.gateway.message_bytes_max,
         })
     }

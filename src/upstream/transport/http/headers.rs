@@ -6,15 +6,18 @@ use std::collections::HashMap;
 use data_encoding::BASE64;
 use http::{HeaderMap, HeaderName, HeaderValue};
 
-use crate::mcp::{HeaderParam, Item, MODERN_LATEST, Method, RawJson, Request, header_params};
+use crate::mcp::{HeaderParam, Item, MODERN_LATEST, Request, RpcError, header_params};
 use crate::telemetry::OpenSpan;
 
-/// Annotated parameters of one tool: the property's path from the outside in, and its header's name.
-pub(super) type Annotated = Vec<(Vec<String>, HeaderName)>;
+/// Annotated parameters of one tool: each with the name of its header.
+pub(super) type Annotated = Vec<(HeaderParam, HeaderName)>;
 
 /// Reads the `x-mcp-header` annotations of all `tools`.
 pub(super) fn annotations(tools: &[Item]) -> HashMap<String, Annotated> {
-    let named = |HeaderParam { path, header }| Some((path, format!("mcp-param-{header}").parse().ok()?));
+    let named = |param: HeaderParam| {
+        let name = format!("mcp-param-{}", param.header).parse().ok()?;
+        Some((param, name))
+    };
     let annotated = |tool: &Item| {
         let found: Annotated = header_params(&tool.raw).into_iter().filter_map(named).collect();
         (!found.is_empty()).then(|| (tool.key.to_string(), found))
@@ -22,8 +25,12 @@ pub(super) fn annotations(tools: &[Item]) -> HashMap<String, Annotated> {
     tools.iter().filter_map(annotated).collect()
 }
 
-/// The headers of `request`; `annotated`: of its tool, where that is known.
-pub(super) fn modern(request: &Request, annotated: Option<&Annotated>) -> HeaderMap {
+/// The headers of `request`; `annotated`: of its tool, where that is known. All are made from the body; no
+/// header of the client is forwarded.
+///
+/// # Errors
+/// Those of [`HeaderParam::argument`].
+pub(super) fn modern(request: &Request, annotated: Option<&Annotated>) -> Result<HeaderMap, RpcError> {
     let mut headers = HeaderMap::new();
     let version = request.meta.protocol_version.as_deref().unwrap_or(MODERN_LATEST.as_str());
     put(&mut headers, const { HeaderName::from_static("mcp-protocol-version") }, version);
@@ -31,27 +38,12 @@ pub(super) fn modern(request: &Request, annotated: Option<&Annotated>) -> Header
     if let Some(name) = request.method.name_header().and_then(|name| request.params.text(name.member)) {
         put(&mut headers, const { HeaderName::from_static("mcp-name") }, &name);
     }
-    if request.method != Method::ToolsCall {
-        return headers;
-    }
-    let Some(annotated) = annotated else {
-        for (name, value) in &request.param_headers {
-            if let Ok(name) = HeaderName::try_from(format!("mcp-param-{name}")) {
-                // Received as a header: it can be sent as one, as it was.
-                if let Ok(value) = HeaderValue::try_from(value) {
-                    headers.insert(name, value);
-                }
-            }
-        }
-        return headers;
-    };
-    let Some(arguments) = request.params.get("arguments") else { return headers };
-    for (path, header) in annotated {
-        if let Some(value) = scalar_at(arguments, path) {
-            put(&mut headers, header.clone(), &value);
+    for (param, header) in annotated.into_iter().flatten() {
+        if let Some(argument) = param.argument(&request.params)? {
+            put(&mut headers, header.clone(), &argument.text);
         }
     }
-    headers
+    Ok(headers)
 }
 
 /// Adds `traceparent` and `tracestate` of a traced request.
@@ -63,20 +55,6 @@ pub(super) fn add_trace(headers: &mut HeaderMap, request: &Request) {
                 headers.insert(HeaderName::from_static(name), value);
             }
         }
-    }
-}
-
-/// The scalar at `path` as text: a string's content, else its JSON.
-fn scalar_at(arguments: &RawJson, path: &[String]) -> Option<String> {
-    let mut value = arguments.to_owned();
-    for key in path {
-        value = value.to_object().ok()?.get(key)?.to_owned();
-    }
-    let text = value.get();
-    match text.bytes().next()? {
-        b'"' => serde_json::from_str(text).ok(),
-        b'{' | b'[' | b'n' => None,
-        _ => Some(text.to_owned()),
     }
 }
 
@@ -93,7 +71,7 @@ fn put(headers: &mut HeaderMap, name: HeaderName, value: &str) {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::mcp::{ListKind, Message, parse};
+    use crate::mcp::{ListKind, Message, RawJson, parse};
 
     fn request(params: &str) -> Request {
         let text = format!(r#"{{"jsonrpc":"2.0","id":1,"method":"tools/call","params":{params}}}"#);
@@ -112,7 +90,7 @@ mod tests {
         let request = request(
             r#"{"name":"t","arguments":{"region":"ü","p":"x","in":{"deep":123456789012,"no":null}}}"#,
         );
-        let headers = modern(&request, annotated.get("t"));
+        let headers = modern(&request, annotated.get("t")).unwrap();
         assert_eq!(headers["mcp-param-region"], "=?base64?w7w=?=");
         assert_eq!(headers["mcp-param-deep"], "123456789012");
         assert_eq!(headers["mcp-name"], "t");

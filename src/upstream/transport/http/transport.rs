@@ -57,7 +57,7 @@ impl HttpConnector {
     /// # Errors
     /// A file with certificates that cannot be used.
     pub(in crate::upstream) fn new(state: Arc<UpstreamState>) -> Result<HttpConnector, String> {
-        let endpoint = Arc::new(Endpoint::new(&state.options)?);
+        let endpoint = Arc::new(Endpoint::new(&state.options, state.headers.clone())?);
         let notifications_at_once = Arc::new(Semaphore::new(NOTIFICATIONS_AT_ONCE));
         let is_old = AtomicBool::new(state.options.upstream.transport == config::Transport::Sse);
         Ok(HttpConnector { state, endpoint, annotated: Arc::default(), notifications_at_once, is_old })
@@ -260,7 +260,13 @@ impl HttpTransport {
     fn modern(&self, message: Bytes, request: &Request) -> ResumableResponse {
         let annotated = (request.method == Method::ToolsCall).then(|| self.annotated());
         let name = request.params.text("name").unwrap_or_default();
-        let mut headers = headers::modern(request, annotated.as_ref().and_then(|tools| tools.get(&*name)));
+        let mut headers =
+            match headers::modern(request, annotated.as_ref().and_then(|tools| tools.get(&*name))) {
+                Ok(headers) => headers,
+                Err(error) => {
+                    return ResumableResponse::new(Box::pin(async { Err(Failure::Refused(error)) }));
+                }
+            };
         headers::add_trace(&mut headers, request);
         let endpoint = self.endpoint.clone();
         ResumableResponse::new(Box::pin(async move { endpoint.post(headers, message).await }))

@@ -1,0 +1,56 @@
+//! The phase `resolve`: the upstream of a message, and the name there. The router finds them.
+
+use std::sync::Arc;
+
+use bytes::Bytes;
+
+use super::context::Inbound;
+use super::parse::{Parsed, parse};
+use super::{Connection, Pipeline, Rejected, Reply, headers};
+use crate::mcp::{Era, Method};
+use crate::router::Resolved;
+
+impl Pipeline {
+    /// Resolves the name in `parsed`. An unknown name is a result too: its error comes from `dispatch`.
+    ///
+    /// # Errors
+    /// The `Mcp-Param-*` headers differ from the arguments of the tool, or these have two readings.
+    pub(super) async fn resolve(&self, parsed: &Parsed, from: &Inbound<'_>) -> Result<Resolved, Rejected> {
+        let (mut routes, era) = (from.snapshot.routes.clone(), parsed.era());
+        let Some(request) = parsed.request() else { return Ok(routes.resolve(era, None)) };
+        while routes.must_wait(era, request) {
+            Box::pin(routes.started(era)).await;
+            // A reload ends the wait, and may have stopped the upstreams of the snapshot.
+            routes = self.routes();
+        }
+        let resolved = routes.resolve(era, Some(request));
+        let sent = Some(&*from.context.headers).filter(|_| era == Era::Modern && from.context.has_headers());
+        headers::check_params(sent, request, resolved.header_params())
+            .map_err(|error| parsed.reject(error))?;
+        Ok(resolved)
+    }
+
+    /// On a connection that carries further messages, these must not wait behind a request that waits in
+    /// `resolve`. Returns its reply for later if `frame` is such a request.
+    pub(super) fn defer(self: &Arc<Self>, frame: &Bytes, from: &Inbound<'_>) -> Option<Reply> {
+        let routes = &from.snapshot.routes;
+        if from.context.has_headers() || routes.has_started(Era::Legacy) && routes.has_started(Era::Modern) {
+            return None;
+        }
+        let parsed = parse(frame.clone(), from.context).ok()?;
+        // What follows `initialize` needs its session.
+        let request = parsed.request().filter(|request| request.method != Method::Initialize)?;
+        if !routes.must_wait(parsed.era(), request) {
+            return None;
+        }
+        let (pipeline, frame, snapshot) = (self.clone(), frame.clone(), from.snapshot.clone());
+        let (context, admitted) = (from.context.clone(), from.connection.admitted.cloned());
+        let reply = Box::pin(async move {
+            let connection = Connection { admitted: admitted.as_ref(), is_running: None };
+            pipeline
+                .run(frame, &Inbound { context: &context, connection, snapshot, is_forwarded: false })
+                .await
+        });
+        Some(Reply::Later(request.id.clone(), reply))
+    }
+}

@@ -1,0 +1,132 @@
+//! One set of providers: their merged lists, and the messages that go to all of them.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use futures_util::future::join_all;
+use tokio::sync::broadcast;
+use tokio_util::sync::CancellationToken;
+
+use super::by_task::Tasks;
+use super::follow::{Followed, follow, follow_events};
+use super::merge::Merged;
+use super::names::warn_of_names;
+use super::rewrite::ProviderNames;
+use super::task_memory::TaskMemory;
+use crate::mcp::{Caller, Catalog, Era, Event, Notification, Provider, RawJson, RawObject, TaskName};
+use crate::telemetry::metrics::Registry;
+
+/// One set of providers: the route from a request to each of them, and their lists as one.
+pub struct Routes {
+    pub(super) providers: Arc<[Arc<dyn Provider>]>,
+    pub(super) tasks: Tasks,
+    legacy: Followed,
+    modern: Followed,
+    pub(super) metrics: Arc<Registry>,
+    stop: CancellationToken,
+}
+
+/// Parts that one set of providers hands on to the next.
+#[derive(Clone)]
+pub(super) struct Shared {
+    pub(super) tasks: Arc<TaskMemory>,
+    pub(super) metrics: Arc<Registry>,
+}
+
+impl Routes {
+    /// See `Router::start`.
+    pub(super) fn start(
+        providers: Vec<Arc<dyn Provider>>,
+        start_wait: Duration,
+        shared: &Shared,
+        events: &broadcast::Sender<Event>,
+        stop: CancellationToken,
+    ) -> Arc<Routes> {
+        let legacy = follow(&providers, Era::Legacy, start_wait, &stop);
+        let modern = follow(&providers, Era::Modern, start_wait, &stop);
+        for provider in &providers {
+            let (name, prefix): (Arc<str>, _) = (provider.name().into(), provider.prefix().map(Arc::from));
+            let (from, to) = (provider.events(), events.clone());
+            tokio::spawn(follow_events(prefix.clone(), from, to, stop.clone()));
+            provider.learn_names(Arc::new(ProviderNames { name, prefix, memory: shared.tasks.clone() }));
+        }
+        let providers: Arc<[_]> = providers.into();
+        let tasks = Tasks { memory: shared.tasks.clone(), providers: providers.clone() };
+        let routes = Arc::new(Routes {
+            providers,
+            tasks,
+            legacy,
+            modern,
+            metrics: shared.metrics.clone(),
+            stop: stop.clone(),
+        });
+        let named = routes.clone();
+        tokio::spawn(stop.run_until_cancelled_owned(async move {
+            let eras = [Era::Legacy, Era::Modern];
+            join_all(eras.map(|era| named.started(era))).await;
+            warn_of_names(&eras.map(|era| named.catalog(era)));
+        }));
+        routes
+    }
+
+    /// Ends the tasks that follow the providers; requests go on.
+    pub(super) fn retire(&self) {
+        self.stop.cancel();
+    }
+
+    /// The merged catalog of `era` now, names as clients see them.
+    #[must_use]
+    pub fn catalog(&self, era: Era) -> Arc<Catalog> {
+        self.merged(era).catalog.clone()
+    }
+
+    pub(super) fn followed(&self, era: Era) -> &Followed {
+        match era {
+            Era::Legacy => &self.legacy,
+            Era::Modern => &self.modern,
+        }
+    }
+
+    /// Whether the lists of `era` are whole: the first starts of all providers are over, or took too long.
+    #[must_use]
+    pub fn has_started(&self, era: Era) -> bool {
+        self.followed(era).has_started.initialized()
+    }
+
+    /// Waits until [`Routes::has_started`].
+    pub async fn started(&self, era: Era) {
+        self.followed(era).has_started.wait().await;
+    }
+
+    /// Forwards a client's notification to every provider.
+    pub fn notify(&self, notification: &Notification, caller: &Caller) {
+        for provider in &*self.providers {
+            provider.notify(notification, caller);
+        }
+    }
+
+    /// Notifies every provider that a legacy session has ended.
+    pub fn session_ended(&self, session_key: &str) {
+        for provider in &*self.providers {
+            provider.session_ended(session_key);
+        }
+        self.tasks.session_ended(session_key);
+    }
+
+    /// The task for which a modern listener gives the id `id`; `None` if it belongs to another client or does
+    /// not exist.
+    #[must_use]
+    pub fn task(&self, caller: &Caller, id: &str) -> Option<TaskName> {
+        self.tasks.name(caller, id)
+    }
+
+    /// The params of a notification about `task` as this caller may see them.
+    #[must_use]
+    pub fn task_params(&self, caller: &Caller, task: &TaskName, params: &RawJson) -> RawObject {
+        self.tasks.params_for(caller, task, params)
+    }
+
+    pub(super) fn merged(&self, era: Era) -> Arc<Merged> {
+        self.followed(era).merged.borrow().clone()
+    }
+}
