@@ -18,6 +18,38 @@ from test_upstream_commands import FAKE, program, tools
 FOLDING = FAKE.with_name("fake_folding.py")
 
 
+class KeyServer(BaseHTTPRequestHandler):
+    """A modern MCP server whose tool returns the headers of its request."""
+
+    protocol_version = "HTTP/1.1"
+
+    def do_POST(self):
+        message = json.loads(self.rfile.read(int(self.headers["Content-Length"])))
+        result = {
+            "server/discover": {"supportedVersions": ["2026-07-28"], "capabilities": {"tools": {}}},
+            "tools/list": {"tools": [{"name": "key", "inputSchema": {"type": "object"}}]},
+            "tools/call": {"content": [], "headers": {name.lower(): value for name, value in self.headers.items()}},
+        }.get(message["method"])
+        outcome = {"result": result} if result else {"error": {"code": -32601, "message": "no"}}
+        body = json.dumps({"jsonrpc": "2.0", "id": message.get("id"), **outcome}).encode()
+        self.send_response(200)
+        self.send_header("Content-Type", "application/json")
+        self.send_header("Content-Length", str(len(body)))
+        self.end_headers()
+        self.wfile.write(body)
+
+    def log_message(self, *_):
+        pass
+
+
+@pytest.fixture
+def web_port():
+    with ThreadingHTTPServer(("127.0.0.1", 0), KeyServer) as server:
+        threading.Thread(target=server.serve_forever, daemon=True).start()
+        yield server.server_port
+        server.shutdown()
+
+
 @pytest.fixture
 def started(new_node, tmp_path):
     def start(text):
@@ -36,28 +68,30 @@ def reload(node, *words):
     return json.loads(done.stdout)[0]["changes"]
 
 
-def test_an_upstream_that_a_reload_adds_does_no_io_on_the_threads_of_raft(started):
+def test_an_upstream_that_a_reload_adds_does_no_io_on_the_threads_of_raft(started, web_port):
     node, config = started("")
-    config.write_text(program("added", FAKE))
+    config.write_text(f'[[upstream]]\nname = "added"\nurl = "http://127.0.0.1:{web_port}/"\n')
     reload(node)
-    call_tool(node.url, "added__echo", {"text": "x"})
-    child = json.loads(node.run("upstream", "list", "--json").stdout)[0]["pids"][0]
-    pid, output = node.process.pid, os.readlink(f"/proc/{child}/fd/1")
+    assert "key" in tools(node)
+    proc = Path(f"/proc/{node.process.pid}")
 
     def target(descriptor):
         try:
-            return os.readlink(f"/proc/{pid}/fd/{descriptor}")
+            return os.readlink(proc / "fd" / descriptor)
         except FileNotFoundError:
             return None
 
-    # Each runtime has its own epoll set. That of the clients has the listener of the HTTP port.
-    rows = [row.split() for row in Path(f"/proc/{pid}/net/tcp").read_text().splitlines()[1:]]
-    listeners = {f"socket:[{row[9]}]" for row in rows if row[3] == "0A" and int(row[1].split(":")[1], 16) == node.base}
-    sets = [fd for fd in os.listdir(f"/proc/{pid}/fd") if target(fd) == "anon_inode:[eventpoll]"]
-    sets = [{target(fd) for fd in re.findall(r"^tfd:\s+(\d+)", Path(f"/proc/{pid}/fdinfo/{one}").read_text(), re.M)} for one in sets]
-    assert any(not listeners & polled for polled in sets), "Raft has a runtime of its own"
-    reading = [polled for polled in sets if output in polled]
-    assert reading and all(listeners & polled for polled in reading), (output, listeners, sets)
+    def sockets(column, port):
+        rows = [row.split() for row in (proc / "net" / "tcp").read_text().splitlines()[1:]]
+        return {f"socket:[{row[9]}]" for row in rows if int(row[column].split(":")[1], 16) == port}
+
+    # A socket is in the epoll set of the runtime that opened it. That of the clients also has their port.
+    of_clients, to_upstream = sockets(1, node.base), sockets(2, web_port)
+    epolls = [fd for fd in os.listdir(proc / "fd") if target(fd) == "anon_inode:[eventpoll]"]
+    sets = [{target(fd) for fd in re.findall(r"^tfd:\s+(\d+)", (proc / "fdinfo" / one).read_text(), re.M)} for one in epolls]
+    assert any(not of_clients & polled for polled in sets), "Raft has a runtime of its own"
+    using = [polled for polled in sets if to_upstream & polled]
+    assert using and all(of_clients & polled for polled in using), (to_upstream, of_clients, sets)
 
 
 def test_reloads_at_once_leave_one_of_the_configurations(started, tmp_path):
@@ -109,55 +143,28 @@ def test_a_reload_applies_rates_and_the_log_level_and_a_dry_run_does_not(started
     wait_for("no limit", lambda: statuses("paid") == {200})
 
 
-class KeyServer(BaseHTTPRequestHandler):
-    """A modern MCP server whose tool returns the header X-Key."""
-
-    protocol_version = "HTTP/1.1"
-
-    def do_POST(self):
-        message = json.loads(self.rfile.read(int(self.headers["Content-Length"])))
-        result = {
-            "server/discover": {"supportedVersions": ["2026-07-28"], "capabilities": {"tools": {}}},
-            "tools/list": {"tools": [{"name": "key", "inputSchema": {"type": "object"}}]},
-            "tools/call": {"content": [], "headers": {name.lower(): value for name, value in self.headers.items()}},
-        }.get(message["method"])
-        outcome = {"result": result} if result else {"error": {"code": -32601, "message": "no"}}
-        body = json.dumps({"jsonrpc": "2.0", "id": message.get("id"), **outcome}).encode()
-        self.send_response(200)
-        self.send_header("Content-Type", "application/json")
-        self.send_header("Content-Length", str(len(body)))
-        self.end_headers()
-        self.wfile.write(body)
-
-    def log_message(self, *_):
-        pass
-
-
-def test_a_reload_reads_secret_files_again_and_no_header_of_a_client_reaches_the_upstream(started, tmp_path):
+def test_a_reload_reads_secret_files_again_and_no_header_of_a_client_reaches_the_upstream(started, web_port, tmp_path):
     token = tmp_path / "token"
     token.write_text("first-secret\n")
-    with ThreadingHTTPServer(("127.0.0.1", 0), KeyServer) as server:
-        threading.Thread(target=server.serve_forever, daemon=True).start()
-        web = f'[[upstream]]\nname = "web"\nurl = "http://127.0.0.1:{server.server_port}/"\nheaders = {{ X-Key = "${{file:{token}}}" }}\n'
-        node, _ = started(program("local", FOLDING, "t", more=f'env = {{ TOKEN = "${{file:{token}}}" }}') + web + program("other", FOLDING))
+    web = f'[[upstream]]\nname = "web"\nurl = "http://127.0.0.1:{web_port}/"\nheaders = {{ X-Key = "${{file:{token}}}" }}\n'
+    node, _ = started(program("local", FOLDING, "t", more=f'env = {{ TOKEN = "${{file:{token}}}" }}') + web + program("other", FOLDING))
 
-        def secrets():
-            call_tool(node.url, "local__t", {})
-            pid = json.loads(node.run("upstream", "list", "--json").stdout)[0]["pids"][0]
-            environment = dict(one.split("=", 1) for one in Path(f"/proc/{pid}/environ").read_text().split("\0") if one)
-            return {environment["TOKEN"], call_tool(node.url, "web__key", {})["headers"]["x-key"]}
+    def secrets():
+        call_tool(node.url, "local__t", {})
+        pid = json.loads(node.run("upstream", "list", "--json").stdout)[0]["pids"][0]
+        environment = dict(one.split("=", 1) for one in Path(f"/proc/{pid}/environ").read_text().split("\0") if one)
+        return {environment["TOKEN"], call_tool(node.url, "web__key", {})["headers"]["x-key"]}
 
-        assert secrets() == {"first-secret"} and reload(node)["changed"] == []
-        token.write_text("second-secret\n")
-        assert reload(node, "--dry-run")["changed"] == ["local", "web"] and secrets() == {"first-secret"}
-        assert reload(node)["changed"] == ["local", "web"] and secrets() == {"second-secret"}
-        assert reload(node)["changed"] == [] and "-secret" not in node.log_text()
-        token.unlink()
-        assert node.run("reload", "--dry-run").returncode == node.run("reload").returncode == 1
+    assert secrets() == {"first-secret"} and reload(node)["changed"] == []
+    token.write_text("second-secret\n")
+    assert reload(node, "--dry-run")["changed"] == ["local", "web"] and secrets() == {"first-secret"}
+    assert reload(node)["changed"] == ["local", "web"] and secrets() == {"second-secret"}
+    assert reload(node)["changed"] == [] and "-secret" not in node.log_text()
+    token.unlink()
+    assert node.run("reload", "--dry-run").returncode == node.run("reload").returncode == 1
 
-        body, headers = tool_request("web__key", {})
-        assert b"admin" not in request(f"{node.url}/mcp", body.encode(), headers | {"Mcp-Param-Admin": "1"})[2].lower()
-        server.shutdown()
+    body, headers = tool_request("web__key", {})
+    assert b"admin" not in request(f"{node.url}/mcp", body.encode(), headers | {"Mcp-Param-Admin": "1"})[2].lower()
 
 
 def test_an_operator_sees_which_tools_are_hidden_and_which_entries_match_nothing(started):
