@@ -77,6 +77,14 @@ impl ListKind {
         }
     }
 
+    /// The name that clients see for an entry of an upstream with `prefix`: `<prefix>__<name>` or
+    /// `<prefix>+<uri>`. The prefix depends only on the configuration, so it is the same on every node and at any
+    /// time, whatever upstreams are available.
+    #[must_use]
+    pub fn prefixed(self, prefix: &str, upstream_name: &str) -> String {
+        [prefix, self.separator(), upstream_name].concat()
+    }
+
     /// Text between the prefix of an upstream and its own name.
     #[must_use]
     pub fn separator(self) -> &'static str {

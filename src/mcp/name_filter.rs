@@ -6,6 +6,7 @@
 use std::fmt;
 
 use percent_encoding::percent_decode_str;
+use smallvec::SmallVec;
 use url::Url;
 
 use super::ListKind;
@@ -69,10 +70,11 @@ impl NamePattern {
         [self.glob.as_str()].into_iter().chain(splits)
     }
 
-    /// Whether it matches `reading`, which is one way to read `name`.
-    fn matches_reading(&self, name: ResolvedName<'_>, reading: &str) -> bool {
-        let as_uri = |glob| is_uri(name) && uri_readings(glob).iter().any(|glob| matches(glob, reading));
-        self.forms(name).any(|glob| matches(glob, reading) || as_uri(glob))
+    /// Whether it matches one of `readings`, which are ways to read `name`.
+    fn matches_any(&self, name: ResolvedName<'_>, readings: &[&str]) -> bool {
+        let hits = |glob: &str| readings.iter().any(|reading| matches(glob, reading));
+        self.forms(name)
+            .any(|glob| hits(glob) || is_uri(name) && uri_readings(glob).iter().any(|glob| hits(glob)))
     }
 }
 
@@ -120,20 +122,19 @@ impl NameFilter {
             return None;
         }
         let readings = is_uri(name).then(|| uri_readings(name.name));
-        let readings = || [name.name].into_iter().chain(readings.iter().flatten().map(String::as_str));
-        let aliases: Vec<String> = readings().filter(|_| is_uri(name)).flat_map(uri_aliases).collect();
-        let denies = |entry: &&NamePattern| {
-            readings()
-                .chain(aliases.iter().map(String::as_str))
-                .any(|reading| entry.matches_reading(name, reading))
-        };
-        let is_allowed = |reading| self.allow.iter().any(|entry| entry.matches_reading(name, reading));
-        if let Some(entry) = self.deny.iter().find(denies) {
+        let readings: SmallVec<[&str; 5]> =
+            [name.name].into_iter().chain(readings.iter().flatten().map(String::as_str)).collect();
+        let aliases: Vec<String> =
+            readings.iter().filter(|_| is_uri(name)).flat_map(|uri| uri_aliases(uri)).collect();
+        let denied: SmallVec<[&str; 5]> =
+            readings.iter().copied().chain(aliases.iter().map(String::as_str)).collect();
+        let is_allowed = |reading: &&str| self.allow.iter().any(|entry| entry.matches_any(name, &[reading]));
+        if let Some(entry) = self.deny.iter().find(|entry| entry.matches_any(name, &denied)) {
             Some(Hidden::Denied(entry.written.clone()))
-        } else if !self.allow.is_empty() && !readings().all(is_allowed) {
+        } else if !self.allow.is_empty() && !readings.iter().all(is_allowed) {
             Some(Hidden::NotAllowed)
         } else {
-            (is_uri(name) && readings().any(leaves_its_path)).then_some(Hidden::DotSegment)
+            (is_uri(name) && readings.iter().any(|uri| leaves_its_path(uri))).then_some(Hidden::DotSegment)
         }
     }
 
@@ -143,7 +144,7 @@ impl NameFilter {
         let is_used = |entry: &NamePattern| {
             listed.iter().any(|name| {
                 let fits_template = |glob| NamePattern::new(name.name).matches_text(glob);
-                entry.matches_reading(*name, name.name)
+                entry.matches_any(*name, &[name.name])
                     || name.kind == ListKind::Templates && entry.forms(*name).any(fits_template)
             })
         };

@@ -18,18 +18,9 @@ use crate::mcp::{Era, Message, Method, RpcError};
 #[must_use]
 pub(super) struct Admission(Result<(), TooFast>);
 
-/// Counts a message against the rate of its client.
+/// Counts a message against the rate of its client, unless another node has done so.
 pub(super) fn count(from: &Inbound<'_>) -> Admission {
-    let rates = from.rates().filter(|_| !from.is_forwarded);
-    Admission(rates.map_or(Ok(()), |rates| rates.count_message(&from.context.client)))
-}
-
-/// Counts a message that is refused before it is read. Above the rate, that is the reason for the refusal.
-pub(super) fn of_unread(rates: Option<&ClientRates>, client: &Client, rejected: Rejected) -> Rejected {
-    match rates.map_or(Ok(()), |rates| rates.count_message(client)) {
-        Ok(()) => rejected,
-        Err(exceeded) => Rejected { error: too_fast(rates, client, exceeded), ..rejected },
-    }
+    Admission::count(from.rates().filter(|_| !from.is_forwarded), &from.context.client)
 }
 
 /// The error for a message above a rate. Too many of them block the address of `client`.
@@ -44,13 +35,21 @@ fn used_up(refusal: Refusal, limit: &str, retry_after_ms: u64) -> RpcError {
 }
 
 impl Admission {
+    /// Counts a message of `client` against its rate.
+    pub(super) fn count(rates: Option<&ClientRates>, client: &Client) -> Admission {
+        Admission(rates.map_or(Ok(()), |rates| rates.count_message(client)))
+    }
+
     /// The refusal of a message that is `invalid`. Above the rate, that is its reason.
-    pub(super) fn of_invalid(self, invalid: Rejected, from: &Inbound<'_>) -> Rejected {
+    pub(super) fn of_invalid(
+        self,
+        invalid: Rejected,
+        rates: Option<&ClientRates>,
+        client: &Client,
+    ) -> Rejected {
         match self.0 {
             Ok(()) => invalid,
-            Err(exceeded) => {
-                Rejected { error: too_fast(from.rates(), &from.context.client, exceeded), ..invalid }
-            }
+            Err(exceeded) => Rejected { error: too_fast(rates, client, exceeded), ..invalid },
         }
     }
 }

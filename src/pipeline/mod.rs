@@ -45,6 +45,7 @@ pub use listen::LISTENERS_MAX;
 pub use response::{EncodedResponse, Rejected};
 pub use snapshot::{Snapshot, Snapshots};
 
+use admit::Admission;
 use call::{PendingCall, StreamItem};
 use context::Inbound;
 use locate::Location;
@@ -125,7 +126,8 @@ pub enum Reply {
     Events(Events),
     /// No response, and the call with this id is to be dropped, see [`Events::id`].
     Cancelled(Id),
-    /// The request with this id waits for upstreams to start. Never on Streamable HTTP, where it delays no other.
+    /// The request with this id waits for upstreams to start. Never on Streamable HTTP, where it delays no
+    /// other.
     Later(Id, BoxFuture<'static, Reply>),
 }
 
@@ -174,8 +176,8 @@ impl Pipeline {
         let mut record = Record::begin(&self.recorder, from.is_forwarded);
         let outcome = async {
             let admission = admit::count(from);
-            let mut parsed =
-                parse(frame, from.context).map_err(|invalid| admission.of_invalid(invalid, from))?;
+            let mut parsed = parse(frame, from.context)
+                .map_err(|invalid| admission.of_invalid(invalid, from.rates(), &from.context.client))?;
             record.parsed(&mut parsed, from.context, &self.traces);
             self.admit(admission, &parsed, from)?;
             let session = match self.locate(&parsed, from)? {
@@ -193,7 +195,10 @@ impl Pipeline {
 
     /// The response to a message of `client` that cannot enter the phases. It counts as an invalid message.
     pub async fn refuse(&self, client: &Client, rejected: Rejected) -> EncodedResponse {
-        let rejected = admit::of_unread(self.snapshot().rates.as_deref(), client, rejected);
+        let snapshot = self.snapshot();
+        let rates = snapshot.rates.as_deref();
+        let rejected = Admission::count(rates, client).of_invalid(rejected, rates, client);
+        drop(snapshot);
         Record::begin(&self.recorder, false).refused(rejected).await
     }
 

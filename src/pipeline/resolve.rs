@@ -7,8 +7,8 @@ use bytes::Bytes;
 use super::context::Inbound;
 use super::parse::{Parsed, parse};
 use super::{Connection, Pipeline, Rejected, Reply, headers};
-use crate::mcp::{Era, Method};
-use crate::router::Resolved;
+use crate::mcp::{Era, Method, Request};
+use crate::router::{Resolved, Routes};
 
 impl Pipeline {
     /// Resolves the name in `parsed`. An unknown name is a result too: its error comes from `dispatch`.
@@ -16,18 +16,28 @@ impl Pipeline {
     /// # Errors
     /// The `Mcp-Param-*` headers differ from the arguments of the tool, or these have two readings.
     pub(super) async fn resolve(&self, parsed: &Parsed, from: &Inbound<'_>) -> Result<Resolved, Rejected> {
-        let (mut routes, era) = (from.snapshot.routes.clone(), parsed.era());
+        let (routes, era) = (from.snapshot.routes.clone(), parsed.era());
         let Some(request) = parsed.request() else { return Ok(routes.resolve(era, None)) };
-        while routes.must_wait(era, request) {
-            Box::pin(routes.started(era)).await;
-            // A reload ends the wait, and may have stopped the upstreams of the snapshot.
-            routes = self.routes();
-        }
-        let resolved = routes.resolve(era, Some(request));
+        let resolved = self.resolve_when_listed(routes, era, request).await;
         let sent = Some(&*from.context.headers).filter(|_| era == Era::Modern && from.context.has_headers());
         headers::check_params(sent, request, resolved.header_params())
             .map_err(|error| parsed.reject(error))?;
         Ok(resolved)
+    }
+
+    /// Resolves `request` in `routes`, after the wait for starting upstreams that it may need.
+    pub(super) async fn resolve_when_listed(
+        &self,
+        mut routes: Arc<Routes>,
+        era: Era,
+        request: &Request,
+    ) -> Resolved {
+        while routes.must_wait(era, request) {
+            Box::pin(routes.started(era)).await;
+            // A reload ends the wait, and may have stopped the upstreams of these routes.
+            routes = self.routes();
+        }
+        routes.resolve(era, Some(request))
     }
 
     /// On a connection that carries further messages, these must not wait behind a request that waits in

@@ -85,11 +85,7 @@ async fn subscribe(pipeline: &Pipeline, caller: &Caller, uri: &str) -> Option<He
         params: RawObject::one("uri", uri),
         meta: Meta::default(),
     };
-    let routes = pipeline.routes();
-    if routes.must_wait(caller.era(), &request) {
-        routes.started(caller.era()).await;
-    }
-    let permitted = permit(routes.resolve(caller.era(), Some(&request)));
+    let permitted = permit(pipeline.resolve_when_listed(pipeline.routes(), caller.era(), &request).await);
     if let Err(error) = permitted.serve(&request, caller, &responder).await {
         tracing::debug!(uri, error = ?error.message, "an upstream refused a subscription");
     }

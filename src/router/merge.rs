@@ -6,7 +6,6 @@ use std::sync::{Arc, OnceLock};
 use serde_json::{Value, json};
 
 use super::listing::Pages;
-use super::names::prefixed;
 use crate::mcp::{
     Catalog, HeaderParam, Item, List, ListKind, RawJson, RawObject, RpcError, ServerCapabilities,
     TASKS_EXTENSION, header_params, raw,
@@ -134,7 +133,7 @@ impl Merged {
     /// listed.
     pub(super) fn expose(&self, kind: ListKind, provider: usize, upstream_name: &Arc<str>) -> Arc<str> {
         let Some(Some(prefix)) = self.prefixes.get(provider) else { return upstream_name.clone() };
-        let prefixed = prefixed(kind, prefix, upstream_name);
+        let prefixed = kind.prefixed(prefix, upstream_name);
         let route = self.routes[kind as usize].exposed.get(&*prefixed);
         if route.is_some_and(|route| route.provider == provider) {
             prefixed.into()
@@ -198,7 +197,7 @@ fn merge_list(sources: &[CatalogSource], kind: ListKind) -> (List, ListRoutes) {
 }
 
 fn renamed(kind: ListKind, provider: &str, item: &Item) -> Item {
-    let key: Arc<str> = prefixed(kind, provider, &item.key).into();
+    let key: Arc<str> = kind.prefixed(provider, &item.key).into();
     let Ok(mut members) = item.raw.to_object() else { unreachable!("an item is an object") };
     members.set(kind.key(), raw(&*key));
     Item { key, raw: members.to_raw() }

@@ -1,21 +1,12 @@
-//! Names that clients see, made from the providers' own: `<prefix>__<name>` and `<prefix>+<uri>`.
-//!
-//! Whether a provider has a prefix depends only on the configuration, so its names are the same on every node
-//! and at any time, whatever upstreams are available. The node's own tools have none.
+//! The warning about tool names that the APIs of models reject.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
-use crate::mcp::{Catalog, ListKind};
+use crate::mcp::Catalog;
 
 /// Longest name of a tool that the APIs of models take.
 const MODEL_NAME_MAX: usize = 64;
-
-/// The name of a provider's entry as clients see it.
-#[must_use]
-pub(super) fn prefixed(kind: ListKind, prefix: &str, upstream_name: &str) -> String {
-    format!("{prefix}{}{upstream_name}", kind.separator())
-}
 
 /// Whether the APIs of models take `name` for a tool: letters, digits, `_` and `-`, at most 64.
 fn is_for_models(name: &str) -> bool {

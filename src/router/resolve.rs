@@ -4,7 +4,6 @@
 use std::sync::Arc;
 
 use super::merge::{Merged, Route};
-use super::names::prefixed;
 use super::routes::Routes;
 use crate::mcp::{
     Catalog, Era, HeaderParam, ListKind, Method, RawJson, RawObject, Request, ResolvedName, Routing, RpcError,
@@ -77,7 +76,7 @@ impl Routes {
         let not_listed = || self.providers.iter().enumerate().filter(|(_, provider)| !provider.is_listed());
         for (index, provider) in not_listed() {
             if let Some(own) =
-                provider.prefix().and_then(|prefix| name.strip_prefix(&prefixed(kind, prefix, "")))
+                provider.prefix().and_then(|prefix| name.strip_prefix(&kind.prefixed(prefix, "")))
             {
                 return Ok(Route::unlisted(kind, index, own, name));
             }
@@ -110,7 +109,7 @@ impl Routes {
         }
         // An unlisted one from a result. Another provider may have URIs that begin like this.
         let by_prefix = self.providers.iter().enumerate().find_map(|(index, provider)| {
-            let own = uri.strip_prefix(&prefixed(kind, provider.prefix()?, ""))?;
+            let own = uri.strip_prefix(&kind.prefixed(provider.prefix()?, ""))?;
             Some(Route::unlisted(kind, index, own, uri))
         });
         let offering =
@@ -129,7 +128,7 @@ impl Routes {
         });
         let (_, template, route) = fits.max_by_key(|(start, template, _)| (*start, (*template).clone()))?;
         let prefix = self.providers[route.provider].prefix();
-        let prefix = prefix.map(|prefix| prefixed(ListKind::Templates, prefix, "")).unwrap_or_default();
+        let prefix = prefix.map(|prefix| ListKind::Templates.prefixed(prefix, "")).unwrap_or_default();
         let is_prefixed = **template != *route.upstream_name && uri.starts_with(&prefix);
         let upstream_name = if is_prefixed { &uri[prefix.len()..] } else { uri };
         Some(Route::unlisted(ListKind::Resources, route.provider, upstream_name, uri))
@@ -140,11 +139,12 @@ fn by_reference(merged: &Merged, params: &RawObject) -> Result<Arc<Route>, RpcEr
     let reference = params.object("ref");
     let reference =
         reference.ok_or_else(|| RpcError::invalid_params("params.ref is missing or not an object"))?;
-    let (kind, member) = match reference.text("type").as_deref() {
-        Some("ref/prompt") => (ListKind::Prompts, "name"),
-        Some("ref/resource") => (ListKind::Templates, "uri"),
+    let kind = match reference.text("type").as_deref() {
+        Some("ref/prompt") => ListKind::Prompts,
+        Some("ref/resource") => ListKind::Templates,
         _ => return Err(RpcError::invalid_params("params.ref.type must be ref/prompt or ref/resource")),
     };
+    let member = kind.request_member();
     let name = reference.required(member)?;
     let resource = || merged.route(ListKind::Resources, &name).filter(|_| kind == ListKind::Templates);
     let route = merged.route(kind, &name).or_else(resource).cloned();

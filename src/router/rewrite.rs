@@ -5,7 +5,6 @@
 
 use std::sync::Arc;
 
-use super::names::prefixed;
 use super::owner::Owner;
 use super::task_ids::TaskIdRole;
 use super::task_key::Purpose;
@@ -42,7 +41,7 @@ impl Names for ProviderNames {
 
 /// The URI `upstream_name` of the provider with this prefix, as clients see it.
 pub(super) fn exposed_uri(prefix: &str, upstream_name: &str) -> String {
-    prefixed(ListKind::Resources, prefix, upstream_name)
+    ListKind::Resources.prefixed(prefix, upstream_name)
 }
 
 /// `result` of the provider with this prefix, in which each resource has the name that leads back to it.

@@ -73,7 +73,7 @@ impl UpstreamProvider {
     pub(super) fn tools(&self) -> Vec<Tool> {
         let (visibility, kind) = (&self.connections.state.visibility, ListKind::Tools);
         let tool = |name: &Arc<str>| Tool {
-            name: self.prefix.iter().flat_map(|prefix| [prefix, kind.separator()]).chain([&**name]).collect(),
+            name: self.prefix().map_or_else(|| name.to_string(), |prefix| kind.prefixed(prefix, name)),
             upstream: self.name().to_owned(),
             upstream_name: name.to_string(),
             hidden_because: visibility.hides(kind, name).map(|hidden| hidden.to_string()),

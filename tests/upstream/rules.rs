@@ -234,3 +234,15 @@ async fn denied_prompts_and_resources_are_in_no_list() {
     }
     node.upstreams.stop().await;
 }
+
+#[tokio::test]
+async fn a_uri_that_its_upstream_hides_is_sent_to_no_upstream() {
+    let node = Node::start();
+    let client = node.client("10.0.0.1").await;
+    // These match no template, so any upstream might have them.
+    for uri in ["a+X://delete_all", "a+x:/../delete_all", "a+X://%64elete_all#top"] {
+        let response = node.ask(&client, "resources/read", &json!({ "uri": uri }).to_string()).await;
+        assert_eq!(response["error"]["code"], -32002, "{uri}: {response}");
+    }
+    node.upstreams.stop().await;
+}

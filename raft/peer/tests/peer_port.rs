@@ -123,7 +123,7 @@ async fn another_cluster_another_secret_and_another_node_are_different_errors() 
     server.stop().await;
 }
 
-/// Responds to every request with `response`, whoever asks.
+/// Responds to every request with `response`, whoever sends it.
 async fn outsider(response: String) -> Target {
     let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
     let address = listener.local_addr().unwrap().to_string();

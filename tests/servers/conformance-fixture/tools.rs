@@ -156,7 +156,7 @@ fn name_form() -> Value {
 
 async fn user_name(call: &Call) -> Result<String, Stop> {
     let response = call.ask("user_name", name_form()).await?;
-    Ok(response["content"]["name"].as_str().unwrap_or("stranger").to_owned())
+    Ok(response["content"]["name"].as_str().unwrap_or("anonymous").to_owned())
 }
 
 /// The text that a tool returns after its input requests to the client.
