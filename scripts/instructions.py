@@ -39,7 +39,6 @@ args = ["--serve"]
 # Every limit on a rate is on, and none is reached.
 LIMITS = """
 [limits]
-enabled = true
 exempt = []
 messages_per_second = 1000000
 tool_calls_per_second = 1000000

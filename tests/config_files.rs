@@ -91,7 +91,7 @@ fn cluster_toml_is_valid_with_every_example_uncommented() {
     let config = load(&lines.collect::<Vec<_>>().join("\n"));
     let upstreams = config.sections.upstream.iter().map(|one| (one.command.is_some(), one.url.is_some()));
     assert_eq!(upstreams.collect::<Vec<_>>(), [(true, false), (false, true)]);
-    assert_eq!((config.nodes.len(), config.sections.limits.enabled), (3, true));
+    assert_eq!((config.nodes.len(), config.sections.limits.tools.len()), (3, 2));
 }
 
 /// Keys that `config` resolves and hands on under another name: what of a `Config` stands for each.

@@ -1,7 +1,8 @@
 //! Rates of single clients: how many connections, messages, tool calls and subscriptions each may begin per
 //! second.
 //!
-//! The library `governor` keeps them; no other file names it. A client is its [`ClientKey`].
+//! The library `governor` keeps them; no other file names it. A client is its [`ClientKey`]. Many agents may
+//! share an address, so an address has higher rates than a principal.
 
 use std::net::IpAddr;
 use std::num::NonZeroU32;
@@ -29,10 +30,8 @@ use crate::util::clock;
 const CLIENTS_MAX: usize = 200_000;
 /// Shortest time between two warnings about proxies, in milliseconds: any client can cause one.
 const WARN_INTERVAL_MS: u64 = 600_000;
-/// Subscriptions at once: a client that returns subscribes to all its resources.
-const SUBSCRIPTIONS_AT_ONCE: u32 = 1_000;
-/// Connections at once: the agents of one host return together.
-const CONNECTIONS_AT_ONCE: u32 = 200;
+/// Burst of the rate of a single tool, in seconds of that rate. It is short, because it protects the tool.
+const TOOL_BURST_S: u32 = 2;
 
 /// Buckets by client.
 #[derive(Default)]
@@ -85,9 +84,11 @@ struct Limit {
 }
 
 impl Limit {
-    /// `per_second` on average, and `at_once` after a pause.
-    fn new(key: &'static str, per_second: NonZeroU32, at_once: NonZeroU32) -> Limit {
-        let quota = Quota::per_second(per_second).allow_burst(at_once);
+    /// `per_second` on average, and the rate of `burst_s` seconds at once after a pause.
+    fn new(key: &'static str, per_second: u32, burst_s: u32) -> Limit {
+        let least = |n: u32| NonZeroU32::new(n).unwrap_or(NonZeroU32::MIN);
+        let burst = per_second.saturating_mul(burst_s);
+        let quota = Quota::per_second(least(per_second)).allow_burst(least(burst));
         Limit { key, buckets: RateLimiter::new(quota, Buckets::default(), DefaultClock::default()) }
     }
 
@@ -97,6 +98,19 @@ impl Limit {
             TooFast { key: self.key, retry_after_ms: u64::try_from(wait.as_millis()).unwrap_or(u64::MAX) + 1 }
         })
     }
+
+    /// Forgets clients whose buckets are full again.
+    fn clean(&self) {
+        self.buckets.retain_recent();
+        self.buckets.shrink_to_fit();
+    }
+}
+
+/// The rates of one kind of client: of addresses, or of principals.
+struct Rates {
+    messages: Limit,
+    tool_calls: Limit,
+    subscriptions: Limit,
 }
 
 /// A client sends faster than it may.
@@ -161,9 +175,10 @@ pub struct ClientRates {
     proxies: TrustedProxies,
     offenders: Offenders,
     connections: Limit,
-    messages: Limit,
-    tool_calls: Limit,
-    subscriptions: Limit,
+    /// Connections that one address may hold; `None` is all.
+    open_max: Option<u32>,
+    of_addresses: Rates,
+    of_principals: Rates,
     /// Limits of single tools.
     tools: Vec<(NamePattern, Limit)>,
     /// Earliest time of the next warning about a proxy, in milliseconds.
@@ -175,9 +190,9 @@ impl ClientRates {
     #[must_use]
     pub fn new(config: &ServiceConfig) -> Option<ClientRates> {
         let limits = &config.limits;
-        let least = |n: u32| NonZeroU32::new(n).unwrap_or(NonZeroU32::MIN);
-        let double = |n: u32| least(n.saturating_mul(2));
-        let rate = |key, n| Limit::new(key, least(n), double(n));
+        let rate = |key, per_second| Limit::new(key, per_second, limits.burst_s);
+        let tool = |(name, n)| (NamePattern::new(name), Limit::new("limits.tools", n, TOOL_BURST_S));
+        let percent = limits.connections_percent_per_address;
         let tools = limits.tools.iter().filter_map(|text| tool_rate(text));
         let proxies: Vec<IpNet> =
             config.http.trusted_proxies.iter().filter_map(|text| network(text)).collect();
@@ -185,19 +200,32 @@ impl ClientRates {
             exempt: limits.exempt.iter().filter_map(|text| network(text)).collect(),
             proxies: TrustedProxies::new(&proxies),
             offenders: Offenders::new(config),
-            connections: Limit::new(
+            connections: rate(
                 "limits.connections_per_second_per_address",
-                least(limits.connections_per_second_per_address),
-                least(limits.connections_per_second_per_address.max(CONNECTIONS_AT_ONCE)),
+                limits.connections_per_second_per_address,
             ),
-            messages: rate("limits.messages_per_second", limits.messages_per_second),
-            tool_calls: rate("limits.tool_calls_per_second", limits.tool_calls_per_second),
-            subscriptions: Limit::new(
-                "limits.subscriptions_per_second",
-                least(limits.subscriptions_per_second),
-                least(limits.subscriptions_per_second.max(SUBSCRIPTIONS_AT_ONCE)),
-            ),
-            tools: tools.map(|(name, n)| (NamePattern::new(name), rate("limits.tools", n))).collect(),
+            open_max: (percent < 100)
+                .then(|| (config.http.connections_max.saturating_mul(percent) / 100).max(1)),
+            of_addresses: Rates {
+                messages: rate("limits.messages_per_second", limits.messages_per_second),
+                tool_calls: rate("limits.tool_calls_per_second", limits.tool_calls_per_second),
+                subscriptions: rate("limits.subscriptions_per_second", limits.subscriptions_per_second),
+            },
+            of_principals: Rates {
+                messages: rate(
+                    "limits.messages_per_second_per_principal",
+                    limits.messages_per_second_per_principal,
+                ),
+                tool_calls: rate(
+                    "limits.tool_calls_per_second_per_principal",
+                    limits.tool_calls_per_second_per_principal,
+                ),
+                subscriptions: rate(
+                    "limits.subscriptions_per_second_per_principal",
+                    limits.subscriptions_per_second_per_principal,
+                ),
+            },
+            tools: tools.map(tool).collect(),
             warns_at_ms: AtomicU64::new(0),
         })
     }
@@ -211,16 +239,29 @@ impl ClientRates {
         self.exempt.iter().any(|block| block.contains(&address))
     }
 
+    fn rates_of(&self, client: &Client) -> &Rates {
+        if client.principal.is_anonymous() { &self.of_addresses } else { &self.of_principals }
+    }
+
+    /// The address block for which a connection from `address` counts; `None` if it has no limits.
+    fn limited_block(&self, address: IpAddr) -> Option<IpAddr> {
+        let address = address.to_canonical();
+        let is_free = self.is_exempt(address) || self.proxies.trusts(address);
+        (!is_free).then(|| address_block(address))
+    }
+
+    /// The key for which open connections from `address` count, and their limit; `None` if there is none.
+    #[must_use]
+    pub fn open_max(&self, address: IpAddr) -> Option<(ClientKey, u32)> {
+        self.limited_block(address).map(ClientKey::Address).zip(self.open_max)
+    }
+
     /// Counts a new connection from `address`. A trusted proxy may open any number.
     ///
     /// # Errors
     /// [`TurnedAway`].
     pub fn connect(&self, address: IpAddr) -> Result<(), TurnedAway> {
-        let address = address.to_canonical();
-        if self.is_exempt(address) || self.proxies.trusts(address) {
-            return Ok(());
-        }
-        let address = address_block(address);
+        let Some(address) = self.limited_block(address) else { return Ok(()) };
         if self.offenders.is_blocked(address) {
             return Err(TurnedAway::Blocked);
         }
@@ -230,8 +271,12 @@ impl ClientRates {
         })
     }
 
-    /// Logs that `address` claims to forward requests of other clients, though it is no trusted proxy.
+    /// Logs that `address` claims to forward requests of other clients, though it is no trusted proxy. An
+    /// exempt address causes no warning, because nothing limits its clients.
     pub fn warn_of_proxy(&self, address: IpAddr) {
+        if self.limited_block(address).is_none() {
+            return;
+        }
         let now_ms = clock::monotonic_ms();
         let next = |at_ms| (now_ms >= at_ms).then_some(now_ms + WARN_INTERVAL_MS);
         if self.warns_at_ms.fetch_update(Ordering::Relaxed, Ordering::Relaxed, next).is_ok() {
@@ -260,7 +305,10 @@ impl ClientRates {
     /// # Errors
     /// The limit that it exceeds.
     pub fn count_message(&self, client: &Client) -> Result<(), TooFast> {
-        if self.is_exempt(client.address) { Ok(()) } else { self.messages.check(&client.key()) }
+        if self.is_exempt(client.address) {
+            return Ok(());
+        }
+        self.rates_of(client).messages.check(&client.key())
     }
 
     /// Counts a request against the limits of its kind. `tool` is what a call was resolved to, with the name
@@ -280,13 +328,15 @@ impl ClientRates {
         match method {
             Method::ToolsCall => {
                 let key = client.key();
-                self.tool_calls.check(&key)?;
+                self.rates_of(client).tool_calls.check(&key)?;
                 let Some((name, exposed)) = tool else { return Ok(()) };
                 let mut limits =
                     self.tools.iter().filter(|(tools, _)| tools.matches(name) || tools.matches_text(exposed));
                 limits.try_for_each(|(_, limit)| limit.check(&key))
             }
-            Method::ResourcesSubscribe | Method::Listen => self.subscriptions.check(&client.key()),
+            Method::ResourcesSubscribe | Method::Listen => {
+                self.rates_of(client).subscriptions.check(&client.key())
+            }
             _ => Ok(()),
         }
     }
@@ -298,11 +348,11 @@ impl ClientRates {
 
     /// Forgets clients whose buckets are full again.
     pub fn clean(&self) {
-        let all = [&self.connections, &self.messages, &self.tool_calls, &self.subscriptions];
-        for limit in all.into_iter().chain(self.tools.iter().map(|(_, limit)| limit)) {
-            limit.buckets.retain_recent();
-            limit.buckets.shrink_to_fit();
+        for rates in [&self.of_addresses, &self.of_principals] {
+            [&rates.messages, &rates.tool_calls, &rates.subscriptions].into_iter().for_each(Limit::clean);
         }
+        self.tools.iter().for_each(|(_, limit)| limit.clean());
+        self.connections.clean();
     }
 }
 
@@ -314,7 +364,8 @@ mod tests {
 
     fn rates(change: impl FnOnce(&mut ServiceConfig)) -> ClientRates {
         let mut config = ServiceConfig::default();
-        (config.limits.enabled, config.limits.exempt) = (true, Vec::new());
+        (config.limits.burst_s, config.limits.exempt) = (2, Vec::new());
+        (config.limits.messages_per_second, config.limits.tool_calls_per_second) = (100, 50);
         change(&mut config);
         ClientRates::new(&config).unwrap()
     }
@@ -347,14 +398,56 @@ mod tests {
         assert!(passed <= earned(start_ms, 100), "a user is one client anywhere: {passed}");
         let ada = client("ada", "10.0.0.1");
         let refused = (0..10_000).find_map(|_| rates.count_message(&ada).err()).unwrap();
-        assert!(refused.key == "limits.messages_per_second" && refused.retry_after_ms <= 11, "{refused:?}");
-        assert!(ClientRates::new(&ServiceConfig::default()).is_none(), "they are off by default");
-        let mut config = ServiceConfig::default();
-        config.limits.enabled = true;
-        let default = ClientRates::new(&config).unwrap();
+        assert_eq!(refused.key, "limits.messages_per_second_per_principal");
+        assert!(refused.retry_after_ms <= 11, "{refused:?}");
+        let exempt = self::rates(|config| config.limits.exempt = ServiceConfig::default().limits.exempt);
         for local in ["127.0.0.1", "127.9.9.9", "::1"] {
-            assert_eq!(let_through(&default, ANONYMOUS, local), 300);
+            assert_eq!(let_through(&exempt, ANONYMOUS, local), 300);
         }
+    }
+
+    fn by_default() -> ClientRates {
+        ClientRates::new(&ServiceConfig::default()).expect("they are on by default")
+    }
+
+    #[test]
+    fn by_default_3000_agents_of_one_address_can_begin_at_once_and_a_flood_is_refused() {
+        let (rates, office) = (by_default(), client(ANONYMOUS, "10.0.0.1"));
+        let begin = [Method::Initialize, Method::Ping, Method::ToolsList, Method::ResourcesSubscribe];
+        for _ in 0..3_000 {
+            assert_eq!([rates.connect(office.address), rates.connect(office.address)], [Ok(()); 2]);
+            for method in begin.iter().chain([&Method::ToolsCall; 4]) {
+                assert_eq!(rates.count_message(&office), Ok(()));
+                assert_eq!(rates.count_request(&office, method, None), Ok(()));
+            }
+        }
+        let refused = (0..1_000_000).find_map(|_| rates.count_message(&office).err());
+        assert_eq!(refused.map(|refused| refused.key), Some("limits.messages_per_second"));
+    }
+
+    #[test]
+    fn a_low_rate_has_a_burst_of_burst_s_times_that_rate() {
+        let rates = rates(|config| (config.limits.messages_per_second, config.limits.burst_s) = (3, 7));
+        let (start_ms, passed) = (monotonic_ms(), let_through(&rates, ANONYMOUS, "10.0.0.1"));
+        assert!((21..=21 + earned(start_ms, 3)).contains(&passed), "{passed}");
+    }
+
+    #[test]
+    fn only_a_limited_address_causes_the_warning_about_a_proxy() {
+        let rates = by_default();
+        for (address, has_warned) in [("127.0.0.1", false), ("::ffff:127.0.0.1", false), ("10.0.0.1", true)] {
+            rates.warn_of_proxy(address.parse().unwrap());
+            assert_eq!(rates.warns_at_ms.load(Ordering::Relaxed) > 0, has_warned, "{address}");
+        }
+    }
+
+    #[test]
+    fn exempt_addresses_and_trusted_proxies_may_hold_all_connections() {
+        let mut config = ServiceConfig::default();
+        config.http.trusted_proxies = vec!["10.0.0.9".into()];
+        let rates = ClientRates::new(&config).unwrap();
+        let max = |address: &str| rates.open_max(address.parse().unwrap()).map(|(_, max)| max);
+        assert_eq!(["10.0.0.1", "10.0.0.9", "127.0.0.1"].map(max), [Some(22_500), None, None]);
     }
 
     #[test]
@@ -381,12 +474,12 @@ mod tests {
             .filter(|n| rates.count_message(&Client::identify(n.to_be_bytes().into())).is_ok());
         let passed = passed.count();
         assert!((CLIENTS_MAX..CLIENTS_MAX * 2).contains(&passed), "{passed}");
-        assert_eq!(rates.messages.buckets.len(), CLIENTS_MAX);
+        assert_eq!(rates.of_addresses.messages.buckets.len(), CLIENTS_MAX);
         // One message is paid for after 10 ms.
         let end_ms = monotonic_ms() + 60_000;
-        while !rates.messages.buckets.is_empty() && monotonic_ms() < end_ms {
-            rates.messages.buckets.retain_recent();
+        while !rates.of_addresses.messages.buckets.is_empty() && monotonic_ms() < end_ms {
+            rates.of_addresses.messages.buckets.retain_recent();
         }
-        assert!(rates.messages.buckets.is_empty());
+        assert!(rates.of_addresses.messages.buckets.is_empty());
     }
 }

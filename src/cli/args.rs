@@ -292,7 +292,7 @@ pub(super) struct RemoveBudgetArgs {
 pub(super) enum LimitsCommand {
     /// Show the blocked addresses, and the ten that were refused most
     #[command(after_help = "Example: erlmcp-node limits show --id 2\n\
-        Each node has its own list. It is empty unless limits.enabled is set.")]
+        Each node has its own list. It is empty if limits.enabled is false.")]
     Show(ClientArgs),
     /// Serve a blocked address again
     #[command(after_help = "Example: erlmcp-node limits unblock 203.0.113.7 --url http://localhost:8081")]

@@ -96,27 +96,40 @@ section! {
 
     /// Requests in flight of one session or connection.
     requests_in_flight: u32 = 100, 1..=100_000, "requests";
-    /// Apply the rates below. They are off by default because clients have no credentials yet: one counts as
-    /// its address, which many agents may share. Behind a load balancer, set http.trusted_proxies as well.
-    enabled: bool = false, Kind::Bool;
-    /// New connections of one address per second, and 200 at once. Trusted proxies have no such limit.
-    connections_per_second_per_address: u32 = 100, 1..=1_000_000, "connections";
-    /// Messages of one client per second, and twice as many at once. Invalid ones count too. The cancellation
-    /// of a call in flight and the response to an open server request always pass.
-    messages_per_second: u32 = 100, 1..=1_000_000, "messages";
-    /// Tool calls of one client per second, and twice as many at once.
-    tool_calls_per_second: u32 = 50, 1..=1_000_000, "calls";
-    /// Subscriptions of one client per second, and 1,000 at once.
-    subscriptions_per_second: u32 = 20, 1..=1_000_000, "subscriptions";
-    /// Calls of single tools by one client per second, for example "search=2" or "github__*=5". A name
-    /// counts with and without its prefix, whichever the client uses, and * stands for any text.
+    /// Apply the limits below. A client without credentials counts as its address, so the defaults allow for
+    /// 3,000 agents behind one address. Behind a load balancer, set http.trusted_proxies.
+    enabled: bool = true, Kind::Bool;
+    /// Burst of the rates below: after a pause, a client may use the rate of this many seconds at once.
+    burst_s: u32 = 10, 1..=3_600, "seconds";
+    /// Percentage of the node's connection limit that one address may hold. Trusted proxies have no such
+    /// limit, and 100 turns it off.
+    connections_percent_per_address: u32 = 90, 1..=100, "percent";
+    /// New connections of one address per second. Trusted proxies have no such limit.
+    connections_per_second_per_address: u32 = 1_000, 1..=1_000_000, "connections";
+    /// Messages of one address per second. Invalid ones count too. The cancellation of a call in flight and
+    /// the response to an open server request always pass.
+    messages_per_second: u32 = 2_500, 1..=1_000_000, "messages";
+    /// Tool calls of one address per second.
+    tool_calls_per_second: u32 = 2_000, 1..=1_000_000, "calls";
+    /// Subscriptions of one address per second.
+    subscriptions_per_second: u32 = 500, 1..=1_000_000, "subscriptions";
+    /// Messages of one principal per second, from all its addresses. Clients have no credentials yet, so the
+    /// rates of principals apply to none.
+    messages_per_second_per_principal: u32 = 100, 1..=1_000_000, "messages";
+    /// Tool calls of one principal per second.
+    tool_calls_per_second_per_principal: u32 = 50, 1..=1_000_000, "calls";
+    /// Subscriptions of one principal per second.
+    subscriptions_per_second_per_principal: u32 = 50, 1..=1_000_000, "subscriptions";
+    /// Calls of single tools by one client per second, for example "search=2" or "github__*=5". The burst is
+    /// twice the rate, whatever burst_s is. A name counts with and without its prefix, whichever the client
+    /// uses, and * stands for any text.
     tools: Vec<String> = [], Kind::Texts;
     /// Refusals within a minute after which an address is blocked: its new connections get no response for
     /// block_s. 0 turns blocking off.
     block_after_violations: u32 = 1_000, 0..=1_000_000, "refusals";
     /// Time for which an address stays blocked. To end it earlier run `erlmcp-node limits unblock`.
     block_s: u32 = 60, 1..=86_400, "seconds";
-    /// Addresses of clients without these rates.
+    /// Addresses of clients without these rates and without a limit on their connections.
     exempt: Vec<String> = ["127.0.0.0/8", "::1"], Kind::Texts;
 }
 

@@ -75,6 +75,9 @@ refusals! {
     /// This address opens too many connections per second.
     ConnectingTooFast = 42_907, "connecting_too_fast",
         "too many new connections from your address (limits.connections_per_second_per_address)";
+    /// This address holds all the connections that one may hold.
+    AddressConnectionsFull = 42_920, "address_connections_full",
+        "too many open connections from your address (limits.connections_percent_per_address); close some";
     /// This address was refused too often. Only counted: it gets no response.
     Blocked = 42_908, "blocked",
         "your address is blocked for a while (limits.block_after_violations)";

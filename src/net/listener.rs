@@ -6,7 +6,7 @@
 //! closes.
 
 use std::io;
-use std::net::SocketAddr;
+use std::net::{IpAddr, SocketAddr};
 use std::pin::Pin;
 use std::sync::Arc;
 use std::task::{Context, Poll};
@@ -24,7 +24,7 @@ use super::Ending;
 use super::activity::{Activity, CloseReason};
 use super::admitted::Admitted;
 use super::open_connections::{Listed, OpenConnections};
-use crate::admission::{AcceptRate, CurrentRates, Gate, Slot, TurnedAway};
+use crate::admission::{AcceptRate, ClientCounts, Counted, CurrentRates, Gate, Slot, TurnedAway};
 use crate::config::ServiceConfig;
 use crate::mcp::refusal::Refusal;
 use crate::monitor::{OpenConnection, Recorder};
@@ -49,6 +49,10 @@ const CLOSE_TIME: Duration = Duration::from_millis(100);
 
 /// A connection by TCP or through a Unix socket.
 pub type Stream = Either<TcpStream, UnixStream>;
+
+/// A connection's part in the count of its address, if that has a limit. It is boxed, so that the task of a
+/// connection grows by one pointer.
+type OfAddress = Option<Box<Counted>>;
 
 /// A protocol that the connections of a listener speak.
 pub trait Protocol: Send + Sync + 'static {
@@ -169,6 +173,8 @@ pub struct Clients {
     /// Connections of refused clients, which get an error.
     refused: TaskTracker,
     open: Arc<OpenConnections>,
+    /// Open connections of each address that has a limit.
+    by_address: ClientCounts,
     /// Idle time after which a connection closes, in milliseconds.
     idle_timeout_ms: u64,
     /// Idle time after which a connection may be evicted, in milliseconds.
@@ -189,6 +195,7 @@ impl Clients {
             clients: TaskTracker::new(),
             refused: TaskTracker::new(),
             open: Arc::default(),
+            by_address: ClientCounts::default(),
             idle_timeout_ms: connections.idle_timeout_s * 1000,
             evict_idle_ms: connections.evict_idle_ms,
             waiting: Arc::new(Semaphore::new(WAITING_MAX)),
@@ -277,7 +284,14 @@ impl Clients {
         self.options.ending.drained.cancel();
     }
 
-    fn begin<P: Protocol>(&self, protocol: &Arc<P>, stream: Stream, remote: SocketAddr, slot: Slot) {
+    fn begin<P: Protocol>(
+        &self,
+        protocol: &Arc<P>,
+        stream: Stream,
+        remote: SocketAddr,
+        slot: Slot,
+        of_address: OfAddress,
+    ) {
         let counted = self.options.recorder.connection_opened(P::NAME);
         let activity = Arc::new(Activity::at(clock::monotonic_ms()));
         let (slot, arrival) = (Arc::new(slot), self.options.ending.state.arrival());
@@ -287,29 +301,40 @@ impl Clients {
             connection.activity.close(CloseReason::Drain);
         }
         let serving = protocol.clone().serve(stream, remote, connection.clone());
-        self.clients.spawn(Served { serving, _counted: counted, entry });
+        self.clients.spawn(Served { serving, _counted: counted, _of_address: of_address, entry });
     }
 
     fn admit<P: Protocol>(self: &Arc<Self>, protocol: &Arc<P>, stream: Stream, remote: SocketAddr) {
-        match self.options.rates.get().map_or(Ok(()), |rates| rates.connect(remote.ip())) {
-            Ok(()) => {}
-            Err(TurnedAway::Blocked) => return self.options.gate.count_refused(Refusal::Blocked),
-            Err(TurnedAway::TooFast) => {
-                return self.refuse(protocol, stream, remote, Refusal::ConnectingTooFast);
-            }
-        }
+        let of_address = match self.admit_address(remote.ip()) {
+            Ok(of_address) => of_address,
+            Err(Refusal::Blocked) => return self.options.gate.count_refused(Refusal::Blocked),
+            Err(refusal) => return self.refuse(protocol, stream, remote, refusal),
+        };
         let refusal = match self.take_slot() {
-            Ok(slot) => return self.begin(protocol, stream, remote, slot),
+            Ok(slot) => return self.begin(protocol, stream, remote, slot, of_address),
             Err(refusal) => refusal,
         };
         match self.evict_idle(refusal) {
             Some(freed) => {
                 let (clients, protocol) = (self.clone(), protocol.clone());
-                self.clients
-                    .spawn(async move { clients.admit_after(freed, &protocol, stream, remote).await });
+                self.clients.spawn(async move {
+                    clients.admit_after(freed, &protocol, stream, remote, of_address).await
+                });
             }
             None => self.refuse(protocol, stream, remote, refusal),
         }
+    }
+
+    /// Applies the limits of one address to its new connection.
+    fn admit_address(&self, address: IpAddr) -> Result<OfAddress, Refusal> {
+        let Some(rates) = self.options.rates.get() else { return Ok(None) };
+        rates.connect(address).map_err(|turned_away| match turned_away {
+            TurnedAway::Blocked => Refusal::Blocked,
+            TurnedAway::TooFast => Refusal::ConnectingTooFast,
+        })?;
+        let Some((client, max)) = rates.open_max(address) else { return Ok(None) };
+        let counted = self.by_address.take(client, max).ok_or(Refusal::AddressConnectionsFull)?;
+        Ok(Some(Box::new(counted)))
     }
 
     fn take_slot(&self) -> Result<Slot, Refusal> {
@@ -338,10 +363,11 @@ impl Clients {
         protocol: &Arc<P>,
         stream: Stream,
         remote: SocketAddr,
+        of_address: OfAddress,
     ) {
         let _ = tokio::time::timeout(EVICTION_TIME, freed.closed).await;
         match self.take_slot() {
-            Ok(slot) => self.begin(protocol, stream, remote, slot),
+            Ok(slot) => self.begin(protocol, stream, remote, slot, of_address),
             Err(refusal) => self.refuse(protocol, stream, remote, refusal),
         }
     }
@@ -361,6 +387,7 @@ pin_project! {
         #[pin]
         serving: F,
         _counted: OpenConnection,
+        _of_address: OfAddress,
         entry: Listed,
     }
 }

@@ -89,6 +89,8 @@ class Apart:
             "ERLMCP_HTTP_LISTEN": f"{self.address(node)}:8080",
             "ERLMCP_PEER_LISTEN": f"{PEERS}.{node}:9200",
             "ERLMCP_CONNECTIONS_INSECURE": "true",
+            # All clients of a test have one address, and may fill a node.
+            "ERLMCP_LIMITS_EXEMPT": "0.0.0.0/0",
             "ERLMCP_CONFIG": os.devnull,
             **SETTINGS,
         }

@@ -106,7 +106,7 @@ def test_calls_whose_clients_do_not_come_back_are_cancelled_and_take_nothing(new
 
 def test_a_call_that_goes_on_does_not_count_again_for_the_rate_of_its_tool(new_node, tmp_path):
     path = config(tmp_path, f'command = "{sys.executable}"\nargs = ["{FAKE}", "--eras", "legacy"]')
-    path.write_text(path.read_text() + '[limits]\nenabled = true\nexempt = []\ntools = ["survey=1"]\n')
+    path.write_text(path.read_text() + '[limits]\nexempt = []\ntools = ["survey=1"]\n')
     node = new_node(config=path)
     node.init()
     node.start().wait_ready()

@@ -8,10 +8,12 @@ import collections
 import json
 import multiprocessing
 import os
+import resource
 import socket
 import subprocess
 import sys
 import time
+from concurrent.futures import ThreadPoolExecutor
 
 import pytest
 
@@ -25,7 +27,7 @@ SECONDS = float(os.environ.get("ERLMCP_FLOOD_S", "4"))
 HONEST_A_SECOND = 40
 CONFIG = """
 [limits]
-enabled = true
+burst_s = 2
 exempt = []
 block_s = 3600
 {more}
@@ -49,16 +51,19 @@ class Client:
         self.socket.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
         self.read = self.socket.makefile("rb")
 
+    def response(self):
+        """Status, headers and body of the next response."""
+        status, headers = int(self.read.readline().split()[1]), {}
+        while (line := self.read.readline().strip()) != b"":
+            name, _, value = line.decode().partition(":")
+            headers[name.lower()] = value.strip()
+        return status, headers, self.read.read(int(headers.get("content-length", 0)))
+
     def statuses(self, data, count):
         """Sends `count` requests at once; the status of each response."""
         self.socket.sendall(data)
         for _ in range(count):
-            status, length = int(self.read.readline().split()[1]), 0
-            while (line := self.read.readline().strip()) != b"":
-                name, _, value = line.partition(b":")
-                length = int(value) if name.lower() == b"content-length" else length
-            self.read.read(length)
-            yield status
+            yield self.response()[0]
 
 
 def flood(port, is_refused, is_over, results):
@@ -96,7 +101,7 @@ def limited(new_node, tmp_path):
 
 
 def test_a_client_that_floods_is_limited_and_another_is_never_refused(limited, measured):
-    node = limited("block_after_violations = 0")
+    node = limited("tool_calls_per_second = 50\nblock_after_violations = 0")
     measured["alone: p99_ms"] = p99_ms(node.base, SECONDS)
     is_refused, is_over, results = multiprocessing.Event(), multiprocessing.Event(), multiprocessing.Queue()
     flooding = multiprocessing.Process(target=flood, args=(node.base, is_refused, is_over, results), daemon=True)
@@ -114,8 +119,71 @@ def test_a_client_that_floods_is_limited_and_another_is_never_refused(limited, m
     assert answers[200] <= 50 * (time.monotonic() - began) + 100, answers
 
 
+def flood_until_refused(port, results):
+    """Sends the cheapest message, so that a debug build reads it faster than the rate. Reports the first refusal."""
+    client, data = Client(port, "127.0.0.2"), (HEAD.encode() % 1 + b"x") * 200
+    while True:
+        client.socket.sendall(data)
+        if refused := [response for response in [client.response() for _ in range(200)] if response[0] == 429]:
+            return results.put(refused[0])
+
+
+class Agent:
+    """An honest legacy client in an office, with a connection for requests and one for its event stream."""
+
+    def __init__(self, port):
+        self.client, self.stream, self.session = Client(port, "127.0.0.3"), Client(port, "127.0.0.3"), ""
+        hello = {"protocolVersion": "2025-11-25", "capabilities": {}, "clientInfo": {"name": "agent", "version": "1"}}
+        session = self.send("initialize", hello, id=0)[0]["mcp-session-id"]
+        self.session = f"Mcp-Session-Id: {session}\r\n"
+        self.send("notifications/initialized", {})
+        get = f"GET /mcp HTTP/1.1\r\nHost: localhost\r\nAccept: text/event-stream\r\n{self.session}\r\n"
+        assert list(self.stream.statuses(get.encode(), 1)) == [200]
+        self.send("tools/list", {}, id=1)
+        self.send("resources/subscribe", {"uri": "memo://1"}, id=2)
+        for _ in range(3):
+            self.call()
+
+    def call(self):
+        self.send("tools/call", {"name": "echo", "arguments": {"text": "x"}}, id=3)
+
+    def send(self, method, params, **more):
+        body = json.dumps({"jsonrpc": "2.0", "method": method, "params": params} | more)
+        head = "POST /mcp HTTP/1.1\r\nHost: localhost\r\nContent-Type: application/json\r\nAccept: application/json\r\n"
+        self.client.socket.sendall(f"{head}{self.session}Content-Length: {len(body)}\r\n\r\n{body}".encode())
+        status, headers, body = self.client.response()
+        assert status == 202 or status == 200 and "result" in json.loads(body), (method, status, body)
+        return headers, body
+
+
+def test_the_shipped_limits_refuse_a_flood_and_none_of_2000_agents_behind_one_address(new_node, tmp_path):
+    resource.setrlimit(resource.RLIMIT_NOFILE, (resource.getrlimit(resource.RLIMIT_NOFILE)[1],) * 2)
+    config = tmp_path / "cluster.toml"
+    shipped = (ROOT / "config" / "cluster.toml").read_text().replace("[limits]\n", "[limits]\nexempt = []\n")
+    # It has a resource to subscribe to.
+    upstream = f'[[upstream]]\nname = "a"\ncommand = "{sys.executable}"\nargs = ["{ROOT}/tests/upstream/fake_state.py", "a"]\n'
+    config.write_text(shipped + upstream)
+    node = new_node(config=config)
+    node.init()
+    node.start().wait_ready()
+    results = multiprocessing.Queue()
+    flooding = multiprocessing.Process(target=flood_until_refused, args=(node.base, results), daemon=True)
+    flooding.start()
+    try:
+        with ThreadPoolExecutor(8) as pool:
+            agents = list(pool.map(Agent, [node.base] * 2_000))
+            _, headers, body = results.get(timeout=TIMEOUT)
+            list(pool.map(Agent.call, agents))
+    finally:
+        flooding.kill()
+    error = json.loads(body)["error"]
+    assert error["code"] == 42906 and "limits.messages_per_second" in error["message"], error
+    assert error["data"]["retryAfterMs"] > 0 and int(headers["retry-after"]) > 0, (headers, error)
+    assert [one["address"] for one in json.loads(node.run("limits", "show", "--json").stdout)["refused"]] == ["127.0.0.2"]
+
+
 def test_an_agent_with_fifty_parallel_calls_per_second_is_never_refused(limited):
-    node = limited()
+    node = limited("tool_calls_per_second = 50")
     clients = [Client(node.base, "127.0.0.4") for _ in range(50)]
     for _ in range(int(SECONDS)):
         began = time.monotonic()

@@ -124,10 +124,10 @@ def test_a_reload_applies_rates_and_the_log_level_and_a_dry_run_does_not(started
         return {request(f"{node.url}/mcp", body.encode(), headers)[0] for _ in range(12)}
 
     before = config.read_text()
-    config.write_text(before + '[limits]\nenabled = true\nexempt = []\ntools = ["a__*=1"]\n[telemetry]\nlog = "debug"\n')
+    config.write_text(before + '[limits]\nexempt = []\ntools = ["a__*=1"]\n[telemetry]\nlog = "debug"\n')
     tried = reload(node, "--dry-run")
     assert tried["dry_run"] and tried["needs_restart"] == []
-    assert sorted(tried["applied"]) == ["limits.enabled", "limits.exempt", "limits.tools", "telemetry.log"]
+    assert sorted(tried["applied"]) == ["limits.exempt", "limits.tools", "telemetry.log"]
     assert statuses("paid") == statuses("unknown") == {200} and "a request failed" not in node.log_text()
     assert reload(node) == tried | {"dry_run": False}
     assert 429 in statuses("paid") and statuses("free") == statuses("unknown") == {200} and "a request failed" in node.log_text()

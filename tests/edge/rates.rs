@@ -5,12 +5,13 @@ use serde_json::json;
 
 use crate::fake::{in_time, until};
 use crate::modern::{ask, tool};
-use crate::server::Server;
+use crate::server::{Server, initialize};
 use crate::transports::{ALL, Age, Client, Transport};
+use crate::wire::Wire;
 
 async fn with_one_message_per_second() -> Server {
     Server::with(|config| {
-        (config.limits.enabled, config.limits.exempt) = (true, Vec::new());
+        (config.limits.burst_s, config.limits.exempt) = (2, Vec::new());
         config.limits.messages_per_second = 1;
     })
     .await
@@ -110,4 +111,26 @@ async fn a_client_that_sends_too_fast_gets_an_error_for_each_message_and_keeps_i
     assert_eq!(reply.error(), (429, 42_906));
     assert!(reply.header("retry-after").is_some());
     assert_eq!(server.recorder.metrics().by_label(Metric::MessagesRefused)["too_fast"], refused + 1);
+}
+
+#[tokio::test]
+async fn one_address_cannot_hold_all_connections_of_a_node() {
+    let server =
+        Server::with(|config| (config.http.connections_max, config.limits.exempt) = (10, Vec::new())).await;
+    let connect = async |host: u8| {
+        let mut wire = Wire::connect_from([127, 0, 0, host].into(), server.address).await;
+        (wire.post(&[], &initialize("2025-11-25")).await, wire)
+    };
+    let mut held = Vec::new();
+    for _ in 0..9 {
+        let (reply, wire) = connect(2).await;
+        assert_eq!(reply.status, 200);
+        held.push(wire);
+    }
+    let (refused, _) = connect(2).await;
+    assert_eq!(refused.error(), (429, 42_920));
+    assert!(refused.json().to_string().contains("limits.connections_percent_per_address"));
+    assert_eq!(connect(3).await.0.status, 200, "another address finds a slot");
+    held.pop();
+    in_time("a closed connection counts no more", async { while connect(2).await.0.status != 200 {} }).await;
 }

@@ -95,7 +95,8 @@ impl Server {
         );
         let gate = Gate::alone(config.http.connections_max);
         let mut budget = SharedBudget::default();
-        if config.limits.enabled {
+        // Tests of rates exempt no address. Their messages pass a budget of the cluster too.
+        if config.limits.exempt.is_empty() {
             let _ = gate.handle(Event::View(with_a_budget()));
             budget = SharedBudget::of_cluster(&gate);
         }

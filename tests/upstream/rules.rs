@@ -51,7 +51,7 @@ impl Node {
         a.upstream.deny = vec!["a__delete_all".into(), "x://delete_*".into()];
         let (upstreams, providers) = start(vec![a, folding("b", &["other"])]);
         let mut config = ServiceConfig::default();
-        (config.limits.enabled, config.limits.exempt) = (true, Vec::new());
+        config.limits.exempt = Vec::new();
         (config.limits.messages_per_second, config.limits.tool_calls_per_second) = (1_000_000, 1_000_000);
         config.limits.tools = vec!["a__paid=1".into()];
         let (a, stop) = (providers[0].clone(), CancellationToken::new());
