@@ -181,7 +181,9 @@ impl NodeState {
             leader: leader(&replica),
             nodes: NodeCounts { ready, total: members.len() },
             upstreams: upstreams
-                .map(|one| nodes.complete(Upstream { cause: None, warnings: Vec::new(), ..one }))
+                .map(|one| {
+                    nodes.complete(Upstream { cause: None, warnings: Vec::new(), limits: Vec::new(), ..one })
+                })
                 .collect(),
             problems: self.problems(&replica),
             warnings: files_warning(&nodes, &connections).into_iter().chain((self.differences)()).collect(),

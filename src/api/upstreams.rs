@@ -6,6 +6,7 @@ use serde::{Deserialize, Serialize};
 
 use super::nodes::InCluster;
 use super::since::since;
+use crate::config::LimitInEffect;
 
 /// Stage of an upstream's life.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -56,6 +57,9 @@ pub struct Upstream {
     /// Entries of `allow` and `deny` that match nothing. Only operators get them.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub warnings: Vec<String>,
+    /// Its limits on this node. Only operators get them.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub limits: Vec<LimitInEffect>,
     /// Its tools that are not hidden.
     pub tools: usize,
     /// Requests in flight now.

@@ -4,8 +4,8 @@
 
 use serde_json::{Value as Json, json};
 
-use crate::config::{self, Config, Key, LISTS, ValueSource, keys};
-use crate::telemetry;
+use crate::config::{self, Config, Key, LISTS, LimitInEffect, ValueSource, keys};
+use crate::{node, telemetry};
 
 use super::args::{ConfigArgs, ShowArgs};
 use super::error::CliError;
@@ -38,8 +38,14 @@ pub(super) fn show(args: &ShowArgs, from: &ConfigArgs) -> Result<String, CliErro
             "no key begins with \"{prefix}\"; see: erlmcp-node config show"
         )));
     }
-    let as_text = || as_table(&shown, Paint::for_stdout()) + &otel_notice(&shown);
+    let as_text = || as_table(&shown, Paint::for_stdout()) + &lowered_notice(&shown) + &otel_notice(&shown);
     Ok(if args.json { as_json(&shown) } else { as_text() })
+}
+
+/// One line for each limit that a node would lower. A service may have other limits than this shell.
+fn lowered_notice(shown: &[Row]) -> String {
+    let lowered = shown.iter().filter_map(|row| row.lowered.as_ref());
+    lowered.map(|limit| format!("in effect for a node started from this shell: {limit}\n")).collect()
 }
 
 /// The line about OpenTelemetry variables that are no keys, or "". Their values can be secrets.
@@ -61,16 +67,19 @@ struct Row {
     value: toml::Value,
     origin: ValueSource,
     key: &'static Key,
+    lowered: Option<LimitInEffect>,
 }
 
 fn rows(config: &Config) -> Vec<Row> {
     let mut rows = Vec::new();
+    let all_lowered = node::lowered_limits(config);
     let mut done: Vec<&str> = Vec::new();
     for key in keys() {
         if !config::is_listed(key) {
             if let Some((value, origin)) = config.settings.value(key.path) {
                 let (path, value, origin) = (key.path.to_string(), value.clone(), origin.clone());
-                rows.push(Row { path, value, origin, key });
+                let lowered = all_lowered.iter().find(|limit| limit.key == path).cloned();
+                rows.push(Row { path, value, origin, key, lowered });
             }
         } else if let Some(list) = LISTS.iter().find(|list| **list == key.section() && !done.contains(*list))
         {
@@ -89,7 +98,7 @@ fn list_rows(config: &Config, list: &str) -> Vec<Row> {
             if let Some(value) = element.get(key.name()) {
                 let path = format!("{list}[{index}].{}", key.name());
                 let (value, origin) = (hide(key, value), origin.clone());
-                rows.push(Row { path, value, origin, key });
+                rows.push(Row { path, value, origin, key, lowered: None });
             }
         }
     }
@@ -129,9 +138,12 @@ fn as_json(rows: &[Row]) -> String {
     let list: Vec<Json> = rows
         .iter()
         .map(|row| {
+            let value = serde_json::to_value(&row.value).unwrap_or(Json::Null);
             json!({
                 "key": row.path,
-                "value": serde_json::to_value(&row.value).unwrap_or(Json::Null),
+                "value": value,
+                "in_effect": row.lowered.as_ref().map_or_else(|| value.clone(), |limit| limit.value.into()),
+                "lowered_because": row.lowered.as_ref().map(|limit| &limit.lowered_because),
                 "unit": row.key.unit,
                 "from": row.origin.to_string(),
                 "variable": (!config::is_listed(row.key)).then(|| row.key.variable()),

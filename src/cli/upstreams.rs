@@ -44,6 +44,11 @@ fn draw(all: &[api::Upstream], now_unix_ms: u64, paint: Paint) -> String {
     }
     let mut page = grid.draw(paint);
     for one in all {
+        if !one.limits.is_empty() {
+            let limits: Vec<String> = one.limits.iter().map(ToString::to_string).collect();
+            let _ =
+                writeln!(page, "{}", printable(&format!("limits of {}: {}", one.name, limits.join(", "))));
+        }
         for warning in &one.warnings {
             let _ = writeln!(page, "{}", printable(&format!("warning: upstream {}: {warning}", one.name)));
         }

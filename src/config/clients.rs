@@ -84,7 +84,7 @@ section! {
     /// kernel's autotuning. The kernel caps other values at net.core.wmem_max and net.core.rmem_max.
     socket_buffer_bytes: u32 = 0, 0..=268_435_456, "bytes";
     /// Open files reserved for the data store, other nodes, operators and clients that are refused. Upstreams
-    /// get at most a quarter of the rest, clients get the remainder.
+    /// by URL get at most a quarter of the rest, processes another quarter, and clients the remainder.
     reserve_files: u32 = 512, 32..=65_536, "files";
     /// Allow client ports that other machines can reach. There is no authentication yet. Same as --insecure.
     insecure: bool = false, Kind::Bool;

@@ -20,7 +20,8 @@ section! {
     /// Open sessions at one upstream by URL. Further ones evict the longest idle ones. The node lowers this
     /// value at its start if the limit on open files requires it.
     sessions_max: u32 = 10_000, 1..=1_000_000, "sessions";
-    /// Processes of one upstream with instances = "session". Further ones evict the longest idle ones.
+    /// Processes of one upstream with instances = "session". Further ones evict the longest idle ones. The
+    /// node lowers this value at its start if the limit on open files requires it.
     processes_max: u32 = 100, 1..=100_000, "processes";
     /// Percentage of an upstream's requests, sessions and processes that one client address may use. Behind a
     /// load balancer set http.trusted_proxies, otherwise all clients count as one.
@@ -80,7 +81,8 @@ section! {
     allow: Vec<String> = [], Kind::Texts;
     /// Tools, prompts and resources with these names or URIs are hidden, even if they are allowed above.
     deny: Vec<String> = [], Kind::Texts;
-    /// "shared": one process for all clients. "session": one process for each session.
+    /// "shared": one process for all clients. "session": one process for each session. With "session",
+    /// also for a URL, a session gets one error when it has lost its state at the upstream.
     instances: Instances = "shared", Kind::OneOf(&["shared", "session"]);
 }
 

@@ -15,4 +15,5 @@ mod upstreams;
 
 pub use error::NodeError;
 pub use launch::Launch;
+pub use options::lowered_limits;
 pub use run::run;

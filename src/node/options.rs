@@ -8,7 +8,7 @@ use erlmcp_peer::{ClusterSecret, PeerRoutes};
 use erlmcp_raft::{NodeIdentity, ReplicaOptions, Timing};
 
 use super::Launch;
-use crate::config::{Config, FilesPlan, Gateway, ServiceConfig};
+use crate::config::{Config, FilesPlan, LimitInEffect, ServiceConfig};
 use crate::mcp::{RawJson, raw};
 use crate::monitor::Capacity;
 use crate::util::memory::Memory;
@@ -58,16 +58,16 @@ pub(super) fn capacity(config: &Config, files: &FilesPlan) -> Capacity {
 
 /// The sections for serving clients, with `http.connections_max` limited by `connections.per_node` and by the
 /// open files of this process.
-pub(super) fn service(launch: &Launch, files: &FilesPlan) -> ServiceConfig {
-    let mut config = ServiceConfig::from(&launch.config.sections);
-    config.http.connections_max = capacity(&launch.config, files).actual;
+pub(super) fn service(configured: &Config, files: &FilesPlan) -> ServiceConfig {
+    let mut config = ServiceConfig::from(&configured.sections);
+    config.http.connections_max = capacity(configured, files).actual;
     if let Some(bytes) = Memory::read().bytes() {
         let part = |of: u64| usize::try_from(bytes / of).unwrap_or(usize::MAX);
         let bodies = part(BODIES_PART).max(config.http.body_bytes_max);
         config.session.bytes_max = config.session.bytes_max.min(part(SESSIONS_PART));
         config.http.bodies_bytes_max = config.http.bodies_bytes_max.min(bodies);
         // One response of the greatest length must fit.
-        let responses = part(RESPONSES_PART).max(launch.config.sections.gateway.message_bytes_max);
+        let responses = part(RESPONSES_PART).max(configured.sections.gateway.message_bytes_max);
         config.http.responses_bytes_max = config.http.responses_bytes_max.min(responses);
     }
     config
@@ -78,14 +78,45 @@ pub(super) fn files(config: &Config, open_files: OpenFiles) -> FilesPlan {
     let sections = &config.sections;
     let open_files = open_files.soft;
     let plan = FilesPlan::new(open_files, &sections.connections, &sections.gateway, &sections.upstream);
-    if plan.is_lowered {
-        let Gateway { queue_requests_max, sessions_max, processes_max, .. } = plan.gateway;
-        tracing::warn!(
-            "only {open_files} open files are allowed, so each upstream is limited to {queue_requests_max} \
-             requests, {sessions_max} sessions and {processes_max} processes. Raise LimitNOFILE"
-        );
+    for limit in lowered_of_upstreams(config, &plan) {
+        tracing::warn!("a limit of upstreams is lower than configured: {limit}");
     }
     plan
+}
+
+/// The limits that a node would lower if this process started it.
+#[must_use]
+pub fn lowered_limits(config: &Config) -> Vec<LimitInEffect> {
+    let sections = &config.sections;
+    let open_files = OpenFiles::read().reachable(sections.runtime.open_files);
+    let files = FilesPlan::new(open_files, &sections.connections, &sections.gateway, &sections.upstream);
+    let (wanted, served) = (ServiceConfig::from(sections), service(config, &files));
+    let of_files = |key, configured: u32| {
+        LimitInEffect::new(key, configured.into(), files.clients.min(configured.into()), &files.reason())
+    };
+    let memory = format!("only {} MiB of memory are available", Memory::read().bytes().unwrap_or(0) >> 20);
+    let of_memory = |key, read: fn(&ServiceConfig) -> usize| {
+        LimitInEffect::new(key, read(&wanted) as u64, read(&served) as u64, &memory)
+    };
+    let of_node = [
+        of_files("http.connections_max", wanted.http.connections_max),
+        of_files("connections.per_node", wanted.connections.per_node),
+        of_memory("http.bodies_bytes_max", |config| config.http.bodies_bytes_max),
+        of_memory("http.responses_bytes_max", |config| config.http.responses_bytes_max),
+        of_memory("session.bytes_max", |config| config.session.bytes_max),
+    ];
+    let lowered = of_node.into_iter().filter(|limit| limit.lowered_because.is_some());
+    lowered.chain(lowered_of_upstreams(config, &files)).collect()
+}
+
+/// The keys of `gateway` that are lowered for an upstream, each once.
+fn lowered_of_upstreams(config: &Config, files: &FilesPlan) -> Vec<LimitInEffect> {
+    let sections = &config.sections;
+    let all = sections.upstream.iter().flat_map(|upstream| files.limits_of(upstream, &sections.gateway));
+    let mut lowered: Vec<_> = all.filter(|limit| limit.lowered_because.is_some()).collect();
+    lowered.sort_by(|one, other| one.key.cmp(&other.key));
+    lowered.dedup();
+    lowered
 }
 
 /// Identity of this process in the quota protocol.

@@ -93,7 +93,7 @@ async fn run_node(launch: Launch, bound: Bound, control: &Handle) -> Result<(), 
     let files = options::files(config, launch.open_files);
     let ending = Ending::default();
     let readiness = Readiness::new(options::lease_ms(config), ending.state.clone());
-    let service = Arc::new(options::service(&launch, &files));
+    let service = Arc::new(options::service(config, &files));
     let (gate, share) = keep_share(&launch, &replica, service.http.connections_max, control);
     let upstreams = Arc::new(upstreams::start(config, &files, &gate, waiting.states.clone())?);
     let comparing = drift.clone().watch(upstreams.clone(), replica.handle());

@@ -40,12 +40,13 @@ pub(super) fn loader(launch: &Launch, gate: Gate) -> Load {
 
 /// The options of each.
 fn options(config: &Config, files: &FilesPlan, gate: &Gate) -> Vec<UpstreamOptions> {
-    let upstreams = config.sections.upstream.iter().cloned();
+    let upstreams = config.sections.upstream.iter();
     let options = upstreams.map(|upstream| UpstreamOptions {
         call_max_ms: config.sections.http.request_max_ms,
         budget: SharedBudget::of_upstream(gate, &upstream.name),
         metrics: gate.metrics().clone(),
-        ..UpstreamOptions::new(upstream, files.gateway.clone())
+        limits: files.limits_of(upstream, &config.sections.gateway),
+        ..UpstreamOptions::new(upstream.clone(), files.gateway_of(upstream).clone())
     });
     options.collect()
 }

@@ -27,6 +27,8 @@ pub struct UpstreamOptions {
     pub upstream: config::Upstream,
     /// The section of all upstreams.
     pub gateway: config::Gateway,
+    /// The limits in `gateway` that apply to it, for operators.
+    pub limits: Vec<config::LimitInEffect>,
     /// Prefix of its names for clients; `None`: they are as it calls them.
     pub prefix: Option<String>,
     /// The first and the longest backoff before a restart, in milliseconds.
@@ -57,6 +59,7 @@ impl UpstreamOptions {
             prefix: upstream.prefix.clone().filter(|prefix| !prefix.is_empty()),
             upstream,
             gateway,
+            limits: Vec::new(),
             restart_ms: (RESTART_MIN_MS, RESTART_MAX_MS),
             call_max_ms: 600_000,
             stop_step_ms: 2_000,

@@ -2,7 +2,7 @@
 //!
 //! There is a limit for all, and one for each client. Without a free slot, the client that
 //! has reached its limit, or the one with most slots, loses its least recently used one. A slot with a
-//! running request stays.
+//! running request stays. The eviction of a slot with state is remembered until its session is told or ends.
 
 use std::collections::HashMap;
 use std::num::NonZero;
@@ -25,6 +25,8 @@ const TURN: Duration = Duration::from_millis(250);
 pub(super) trait SlotContent {
     /// Whether its session needs it although no request runs: then no other session gets its slot.
     fn is_needed(&self) -> bool;
+    /// Whether its session must be told if it is evicted.
+    fn has_state(&self) -> bool;
 }
 
 /// All slots of one upstream, by the key of the client's session.
@@ -40,6 +42,9 @@ pub(super) struct SessionSlots<T> {
 struct SlotTable<T> {
     by_key: HashMap<Box<str>, Arc<SessionSlot<T>>>,
     by_client: HashMap<ClientKey, OfClient>,
+    /// Sessions that have lost a slot with state, and the limit that caused it. Each is a live session, so
+    /// `session.per_node_max` bounds them.
+    evicted: HashMap<Box<str>, NoPermit>,
 }
 
 struct OfClient {
@@ -64,16 +69,25 @@ pub(super) struct InUse<T> {
     turns: Arc<AtomicU64>,
 }
 
-/// A slot, and the one that was ended for it.
+/// Why a session gets no slot.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum NoSlot {
+    /// This limit is reached, and no slot is idle.
+    Refused(NoPermit),
+    /// Its slot was evicted because of this limit, and it was not told yet.
+    Evicted(NoPermit),
+}
+
+/// A slot, and the one that was ended for it with the limit that was reached.
 pub(super) struct TakenSlot<T> {
     pub(super) slot: InUse<T>,
-    pub(super) evicted: Option<Arc<SessionSlot<T>>>,
+    pub(super) evicted: Option<(Arc<SessionSlot<T>>, NoPermit)>,
 }
 
 impl<T: SlotContent> SessionSlots<T> {
     /// `max` slots, of which one client has at most `percent`, but always one.
     pub(super) fn new(max: usize, percent: u32) -> SessionSlots<T> {
-        let held = SlotTable { by_key: HashMap::new(), by_client: HashMap::new() };
+        let held = SlotTable { by_key: HashMap::new(), by_client: HashMap::new(), evicted: HashMap::new() };
         let of_client_max = part_of(max, percent);
         // One CPU is left for clients.
         let processors = affinity::unpinned(std::thread::available_parallelism).map_or(1, NonZero::get);
@@ -97,21 +111,23 @@ impl<T: SlotContent> SessionSlots<T> {
         key: &str,
         client: ClientKey,
         new: impl FnOnce() -> T,
-    ) -> Result<TakenSlot<T>, NoPermit> {
+    ) -> Result<TakenSlot<T>, NoSlot> {
         let mut held = self.held.lock();
         if let Some(slot) = held.by_key.get(key) {
             return Ok(TakenSlot { slot: self.in_use(slot.clone()), evicted: None });
         }
+        if let Some(limit) = held.evicted.get(key) {
+            return Err(NoSlot::Evicted(*limit));
+        }
         let of_client = held.by_client.get(&client).map_or(0, |of| of.count);
         let evicted = if of_client >= self.of_client_max {
-            Some(held.idle_longest(client).ok_or(NoPermit::ClientFull)?)
+            Some(held.evict(Some(client), NoPermit::ClientFull)?)
         } else if held.by_key.len() >= self.max {
             let most = held.by_client.iter().max_by_key(|(_, of)| of.count).map(|(client, _)| *client);
-            Some(most.and_then(|client| held.idle_longest(client)).ok_or(NoPermit::Full)?)
+            Some(held.evict(most, NoPermit::Full)?)
         } else {
             None
         };
-        let evicted = evicted.and_then(|key| held.remove(&key));
         let of = held.by_client.entry(client);
         let of = of.or_insert_with(|| OfClient { count: 0, next: Arc::new(Semaphore::new(1)) });
         of.count += 1;
@@ -134,11 +150,32 @@ impl<T: SlotContent> SessionSlots<T> {
 
     /// The session is over.
     pub(super) fn remove(&self, key: &str) -> Option<Arc<SessionSlot<T>>> {
-        self.held.lock().remove(key)
+        let mut held = self.held.lock();
+        held.evicted.remove(key);
+        held.remove(key)
+    }
+
+    /// The session was told of its eviction, and may take a slot again.
+    pub(super) fn forget_eviction(&self, key: &str) {
+        self.held.lock().evicted.remove(key);
     }
 }
 
 impl<T: SlotContent> SlotTable<T> {
+    /// Takes an idle slot from `client`, because `limit` is reached.
+    fn evict(
+        &mut self,
+        client: Option<ClientKey>,
+        limit: NoPermit,
+    ) -> Result<(Arc<SessionSlot<T>>, NoPermit), NoSlot> {
+        let key = client.and_then(|client| self.idle_longest(client)).ok_or(NoSlot::Refused(limit))?;
+        let slot = self.remove(&key).ok_or(NoSlot::Refused(limit))?;
+        if slot.has_state() {
+            self.evicted.insert(key, limit);
+        }
+        Ok((slot, limit))
+    }
+
     /// The least recently used session of `client`.
     fn idle_longest(&self, client: ClientKey) -> Option<Box<str>> {
         let of_client = self.by_key.iter().filter(|(_, slot)| slot.client == client);
@@ -218,26 +255,47 @@ mod tests {
         fn is_needed(&self) -> bool {
             self.starts_with("needed")
         }
+
+        fn has_state(&self) -> bool {
+            self.starts_with("state")
+        }
     }
 
-    fn take(slots: &Slots, key: &'static str, address: &str) -> Result<TakenSlot<&'static str>, NoPermit> {
+    fn take(slots: &Slots, key: &'static str, address: &str) -> Result<TakenSlot<&'static str>, NoSlot> {
         slots.take(key, ClientKey::Address(address.parse().unwrap()), || key)
     }
 
     fn evicted(taken: &TakenSlot<&'static str>) -> Option<&'static str> {
-        taken.evicted.as_ref().map(|slot| ***slot)
+        taken.evicted.as_ref().map(|(slot, _)| ***slot)
     }
 
     #[test]
     fn a_client_at_its_limit_loses_its_least_recently_used_session() {
         let slots = Slots::new(4, 50);
         let (a, b) = (take(&slots, "a", "127.0.0.2").unwrap(), take(&slots, "b", "127.0.0.2").unwrap());
-        assert_eq!(take(&slots, "c", "127.0.0.2").err(), Some(NoPermit::ClientFull), "both are in use");
+        assert_eq!(
+            take(&slots, "c", "127.0.0.2").err(),
+            Some(NoSlot::Refused(NoPermit::ClientFull)),
+            "both are in use"
+        );
         drop((b, a));
         drop(take(&slots, "b", "127.0.0.2").unwrap());
         let c = take(&slots, "c", "127.0.0.2").unwrap();
         assert_eq!((evicted(&c), slots.count()), (Some("a"), 2));
         assert_eq!(evicted(&take(&slots, "d", "127.0.0.1").unwrap()), None);
+    }
+
+    #[test]
+    fn an_eviction_is_remembered_until_its_session_is_told_or_ends() {
+        let slots = Slots::new(2, 50);
+        for key in ["state a", "state b", "c", "d"] {
+            drop(take(&slots, key, "127.0.0.2").unwrap());
+        }
+        assert_eq!(take(&slots, "state a", "127.0.0.2").err(), Some(NoSlot::Evicted(NoPermit::ClientFull)));
+        assert!(slots.get("d").is_some(), "the error evicts no other session");
+        slots.forget_eviction("state a");
+        slots.remove("state b");
+        assert!(slots.held.lock().evicted.is_empty());
     }
 
     #[test]
@@ -248,7 +306,7 @@ mod tests {
         }
         let c = take(&slots, "c", "127.0.0.2").unwrap();
         assert_eq!(evicted(&c), Some("b"), "although it was used last");
-        assert_eq!(take(&slots, "d", "127.0.0.2").err(), Some(NoPermit::ClientFull));
+        assert_eq!(take(&slots, "d", "127.0.0.2").err(), Some(NoSlot::Refused(NoPermit::ClientFull)));
     }
 
     #[test]

@@ -349,6 +349,7 @@ impl UpstreamState {
         Upstream {
             missing: missing.collect(),
             warnings: self.visibility.warnings(),
+            limits: self.options.limits.clone(),
             name: self.name().to_owned(),
             transport: transport.to_owned(),
             state: worst.map_or(HealthState::Starting, |snapshot| snapshot.state),

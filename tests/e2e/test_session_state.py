@@ -61,7 +61,7 @@ class Session:
                 line = line.removeprefix(b"data: ")
                 message = json.loads(line) if line.startswith(b"{") else {}
                 if message.get("id") == self.last and "method" not in message:
-                    assert "result" in message, message
+                    assert "result" in message, json.dumps(message)
                     return message["result"]
                 if message:
                     self.take(message)
@@ -118,6 +118,9 @@ def test_updates_come_under_the_name_that_was_subscribed_also_after_the_server_d
     client.call("b__die")
     wait_for("it has died, a moment after its response", lambda: before - servers())
     assert client.next_update() == "b+memo://1", "it may have changed while the server was away"
+    if instances == "session":
+        with pytest.raises(AssertionError, match="state of this session is gone"):
+            client.call("b__update")
     client.call("b__update")
     assert client.next_update() == "b+memo://1"
 
@@ -151,6 +154,31 @@ def test_a_server_that_works_on_a_task_is_not_ended_as_unused(start):
     working = pids()
     wait_for("it is ended when the task can be no more", lambda: pids() != working)
     assert time.monotonic() - began >= 4 and not pids(), "it was ended while its task could still run"
+
+
+def test_evictions_cause_one_warning_and_each_session_is_told(start):
+    node = start(names=["a"], more="[gateway]\nprocesses_max = 1\n")
+    clients = [Session(node.url) for _ in range(3)]
+    for client in clients:
+        assert client.text("work") == "worked"
+    for client in clients[:2]:
+        with pytest.raises(AssertionError, match="state of this session is gone.*gateway.processes_max"):
+            client.call("work")
+        assert client.text("work") == "worked"
+    (warning,) = [line for line in node.log_text().splitlines() if "evicted" in line]
+    assert "WARN" in warning and '"a"' in warning and "gateway.processes_max = 1" in warning, warning
+
+
+def test_operators_see_a_lowered_limit_with_its_reason(start):
+    node = start(names=["a"], more="[gateway]\nprocesses_max = 100000\n")
+    (shown,) = json.loads(node.run("config", "show", "gateway.processes_max", "--json").stdout)
+    if shown["lowered_because"] is None:
+        pytest.skip("this machine allows more than two million open files")
+    assert shown["in_effect"] < shown["value"] and "open files" in shown["lowered_because"], shown
+    limit = {"key": shown["key"], "value": shown["in_effect"], "configured": 100_000, "lowered_because": shown["lowered_because"]}
+    assert limit in json.loads(node.run("upstream", "list", "--json").stdout)[0]["limits"]
+    for words in [("config", "show"), ("upstream", "list")]:
+        assert f"gateway.processes_max = {shown['in_effect']} (lowered from 100000: only" in node.run(*words).stdout
 
 
 def test_a_client_that_only_listens_does_not_lose_its_server_to_another_one(start):

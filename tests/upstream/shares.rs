@@ -15,6 +15,47 @@ async fn child_of(client: &Client, provider: &Arc<dyn Provider>) -> u64 {
     client.call(provider, "pids", "{}").await.result()["pid"].as_u64().unwrap()
 }
 
+async fn assert_state_is_gone(client: &Client, provider: &Arc<dyn Provider>, cause: &str) {
+    let reply = client.call(provider, "echo", "{}").await;
+    let error = reply.error();
+    assert!(
+        error.message.contains("state of this session is gone") && error.message.contains(cause),
+        "{error}"
+    );
+    assert!(error.data.as_ref().unwrap().get().contains(r#""mayHaveRun":false"#), "{error:?}");
+}
+
+#[tokio::test]
+async fn a_session_whose_child_died_is_told_once_that_its_state_is_gone() {
+    let mut options = fake("up", &["--eras", "legacy"]);
+    options.upstream.instances = Instances::Session;
+    let (upstreams, provider) = start_one(options);
+    let client = Client::legacy();
+    let child = child_of(&client, &provider).await;
+    client.call(&provider, "die", "{}").await.error();
+    assert_state_is_gone(&client, &provider, "ended").await;
+    assert_ne!(child_of(&client, &provider).await, child);
+    upstreams.stop().await;
+}
+
+#[tokio::test]
+async fn an_evicted_session_at_a_url_gets_an_error_only_if_the_upstream_keeps_state() {
+    for instances in [Instances::Shared, Instances::Session] {
+        let server = serve("legacy").await;
+        let mut options = quick(at_url("web", &server.url));
+        (options.upstream.instances, options.gateway.sessions_max) = (instances, 1);
+        let (upstreams, provider) = start_one(options);
+        let evicted = Client::legacy();
+        evicted.call(&provider, "echo", "{}").await.result();
+        Client::legacy().call(&provider, "echo", "{}").await.result();
+        if instances == Instances::Session {
+            assert_state_is_gone(&evicted, &provider, "gateway.sessions_max = 1").await;
+        }
+        evicted.call(&provider, "echo", "{}").await.result();
+        upstreams.stop().await;
+    }
+}
+
 #[tokio::test]
 async fn a_client_with_many_children_loses_its_own_and_no_others() {
     let mut options = fake("up", &["--eras", "legacy"]);
@@ -31,6 +72,12 @@ async fn a_client_with_many_children_loses_its_own_and_no_others() {
     eventually("the child used longest ago is gone", || !is_alive(children[0])).await;
     assert!(is_alive(children[1]) && is_alive(children[2]) && is_alive(honest_child));
     assert_eq!((upstreams.health()[0].sessions, upstreams.health()[0].counts.evicted), (3, 1));
+    assert_state_is_gone(
+        &hostile[0],
+        &provider,
+        "gateway.client_percent_max = 50 of gateway.processes_max = 4",
+    )
+    .await;
     assert_ne!(child_of(&hostile[0], &provider).await, children[0], "it gets another when it asks again");
     assert_eq!(child_of(&honest, &provider).await, honest_child);
     upstreams.stop().await;

@@ -4,10 +4,13 @@
 //! It is opened with the first request of the session, with the parameters of the client's own session, and
 //! ended with it. Messages of the upstream there have only one possible receiver, so several requests may run
 //! at the same time.
+//!
+//! With `instances = "session"` the upstream keeps state for the session. If the connection is lost, the
+//! session's next call gets an error that says so, and the one after it opens a new connection.
 
 use std::pin::Pin;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 
 use parking_lot::Mutex;
 use tokio::sync::Semaphore;
@@ -15,24 +18,30 @@ use tokio_util::sync::CancellationToken;
 
 use super::connections::Connections;
 use super::subscriptions::Subscriptions;
+use crate::config::Instances;
 use crate::mcp::{
     Caller, Method, Notification, RawJson, RawObject, Request, Responder, RpcError, SessionPort,
 };
 use crate::upstream::client::McpClient;
 use crate::upstream::failure::Failure;
 use crate::upstream::health::backoff::{Backoff, jitter};
-use crate::upstream::permits::RequestPermit;
-use crate::upstream::session_slots::{InUse, SessionSlots, SlotContent, TakenSlot, in_turn};
+use crate::upstream::permits::{NoPermit, RequestPermit};
+use crate::upstream::session_slots::{InUse, NoSlot, SessionSlots, SlotContent, TakenSlot, in_turn};
+use crate::util::clock;
 
 /// Children that are ended at the same time while the node serves, because an end costs CPU time too.
 const CHILD_ENDS_AT_ONCE: usize = 2;
 /// Sessions at a URL that are ended at the same time.
 const SESSION_ENDS_AT_ONCE: usize = 64;
+/// Shortest time between two warnings about evictions at one upstream: any client can cause them.
+const WARN_INTERVAL_MS: u64 = 60_000;
 
 /// Connection of one session.
 pub(crate) struct SessionConnection {
     attempts: tokio::sync::Mutex<StartAttempts>,
     newest: Mutex<Option<Arc<McpClient>>>,
+    /// The connection that has the state of the session's calls so far, if the upstream keeps state.
+    stateful: Mutex<Option<Arc<McpClient>>>,
     subscriptions: Arc<Subscriptions>,
     ended: CancellationToken,
 }
@@ -41,9 +50,18 @@ impl SlotContent for SessionConnection {
     fn is_needed(&self) -> bool {
         !self.subscriptions.is_empty() || self.now().is_some_and(|client| client.is_at_work())
     }
+
+    fn has_state(&self) -> bool {
+        self.stateful.lock().is_some()
+    }
 }
 
 impl SessionConnection {
+    /// Whether the connection with the session's state has ended. Each loss is reported once.
+    fn take_loss(&self) -> bool {
+        self.stateful.lock().take_if(|client| client.closed().is_cancelled()).is_some()
+    }
+
     fn now(&self) -> Option<Arc<McpClient>> {
         self.newest.lock().clone().filter(|client| !client.closed().is_cancelled())
     }
@@ -63,6 +81,8 @@ pub(crate) struct SessionConnections {
     /// Key of the configuration that bounds them.
     key: &'static str,
     ends: Arc<Semaphore>,
+    /// Earliest time of the next warning about an eviction, in milliseconds.
+    warns_at_ms: AtomicU64,
 }
 
 impl SessionConnections {
@@ -74,7 +94,13 @@ impl SessionConnections {
             (gateway.sessions_max, "gateway.sessions_max", SESSION_ENDS_AT_ONCE)
         };
         let slots = SessionSlots::new(max as usize, gateway.client_percent_max);
-        SessionConnections { connections, slots, key, ends: Arc::new(Semaphore::new(ends)) }
+        SessionConnections {
+            connections,
+            slots,
+            key,
+            ends: Arc::new(Semaphore::new(ends)),
+            warns_at_ms: AtomicU64::new(0),
+        }
     }
 
     /// Number of sessions with a connection.
@@ -117,10 +143,17 @@ impl SessionConnections {
         let mut response = Err(Failure::SessionForgotten);
         // An upstream that has forgotten the session has not looked at the request: once more, in a new one.
         for _ in 0..2 {
-            let client = match slot.now() {
+            let open = slot.now();
+            if self.reports_loss(method) && slot.take_loss() {
+                return Err(self.state_gone(method, "its process or connection ended"));
+            }
+            let client = match open {
                 Some(client) => client,
                 None => self.opened(&slot, caller, session, method).await?,
             };
+            if self.reports_loss(method) {
+                slot.stateful.lock().get_or_insert_with(|| client.clone());
+            }
             response = match &subscription {
                 Some(subscription) => subscription.taken(&client).await.map(|()| RawObject::new().to_raw()),
                 None => client.call(request, caller, responder, permit.clone()).await,
@@ -132,6 +165,55 @@ impl SessionConnections {
         let result = response.map_err(|failure| state.error_of(method, failure))?;
         subscription.into_iter().for_each(|held| responder.hold(Box::new(held)));
         Ok(result)
+    }
+
+    /// Whether a request of `method` tells its session of lost state. Requests that go to all upstreams do
+    /// not, because the client may not see the error of one.
+    fn reports_loss(&self, method: &Method) -> bool {
+        self.connections.state.options.upstream.instances == Instances::Session
+            && !matches!(method, Method::SetLevel | Method::TasksList)
+    }
+
+    fn state_gone(&self, method: &Method, cause: &str) -> RpcError {
+        let reason = format!("the state of this session is gone, because {cause}; the next call starts anew");
+        self.connections.state.down(method, &reason)
+    }
+
+    /// The keys of a limit that was reached, with their values.
+    fn keys_of(&self, limit: NoPermit) -> String {
+        let percent = self.connections.state.options.gateway.client_percent_max;
+        let of_all = format!("{} = {}", self.key, self.slots.max);
+        match limit {
+            NoPermit::Full => of_all,
+            NoPermit::ClientFull => format!("gateway.client_percent_max = {percent} of {of_all}"),
+        }
+    }
+
+    fn count_eviction(&self, limit: NoPermit) {
+        let (state, now_ms) = (&self.connections.state, clock::monotonic_ms());
+        let total = state.counts.evicted.add(1) + 1;
+        let next = |at_ms| (now_ms >= at_ms).then_some(now_ms + WARN_INTERVAL_MS);
+        if self.warns_at_ms.fetch_update(Ordering::Relaxed, Ordering::Relaxed, next).is_ok() {
+            tracing::warn!(
+                upstream = state.name(),
+                limit = self.keys_of(limit),
+                total,
+                "evicted an idle session at an upstream, with its state; this is logged once a minute at most"
+            );
+        }
+    }
+
+    /// The error for a request whose session gets no slot.
+    fn no_slot(&self, session_key: &str, method: &Method, none: NoSlot) -> RpcError {
+        match none {
+            NoSlot::Refused(limit) => self.connections.state.no_session(method, limit, &self.slots, self.key),
+            NoSlot::Evicted(limit) => {
+                if self.reports_loss(method) {
+                    self.slots.forget_eviction(session_key);
+                }
+                self.state_gone(method, &format!("it was evicted ({})", self.keys_of(limit)))
+            }
+        }
     }
 
     /// A new connection for the session. The start belongs to the session: it goes on if the request that
@@ -203,15 +285,15 @@ impl SessionConnections {
             SessionConnection {
                 attempts: tokio::sync::Mutex::new(attempts),
                 newest: Mutex::default(),
+                stateful: Mutex::default(),
                 subscriptions: Arc::default(),
                 ended: session.ended().child_token(),
             }
         };
         let taken = self.slots.take(session.key(), caller.key(), new);
-        let TakenSlot { slot, evicted } =
-            taken.map_err(|none| state.no_session(method, none, &self.slots, self.key))?;
-        if let Some(evicted) = evicted {
-            state.counts.evicted.add(1);
+        let TakenSlot { slot, evicted } = taken.map_err(|none| self.no_slot(session.key(), method, none))?;
+        if let Some((evicted, limit)) = evicted {
+            self.count_eviction(limit);
             evicted.ended.cancel();
         }
         // The session may have ended before it had a slot, and it ends only once.
