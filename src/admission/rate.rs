@@ -77,7 +77,7 @@ impl ShrinkableKeyedStateStore<ClientKey> for Buckets {
 }
 
 /// One limit for each client.
-struct Limit {
+pub(super) struct Limit {
     /// Key of the configuration.
     key: &'static str,
     buckets: RateLimiter<ClientKey, Buckets, DefaultClock>,
@@ -85,14 +85,14 @@ struct Limit {
 
 impl Limit {
     /// `per_second` on average, and the rate of `burst_s` seconds at once after a pause.
-    fn new(key: &'static str, per_second: u32, burst_s: u32) -> Limit {
+    pub(super) fn new(key: &'static str, per_second: u32, burst_s: u32) -> Limit {
         let least = |n: u32| NonZeroU32::new(n).unwrap_or(NonZeroU32::MIN);
         let burst = per_second.saturating_mul(burst_s);
         let quota = Quota::per_second(least(per_second)).allow_burst(least(burst));
         Limit { key, buckets: RateLimiter::new(quota, Buckets::default(), DefaultClock::default()) }
     }
 
-    fn check(&self, client: &ClientKey) -> Result<(), TooFast> {
+    pub(super) fn check(&self, client: &ClientKey) -> Result<(), TooFast> {
         self.buckets.check_key(client).map_err(|not_until| {
             let wait = not_until.wait_time_from(self.buckets.clock().now());
             TooFast { key: self.key, retry_after_ms: u64::try_from(wait.as_millis()).unwrap_or(u64::MAX) + 1 }
@@ -100,7 +100,7 @@ impl Limit {
     }
 
     /// Forgets clients whose buckets are full again.
-    fn clean(&self) {
+    pub(super) fn clean(&self) {
         self.buckets.retain_recent();
         self.buckets.shrink_to_fit();
     }

@@ -8,7 +8,8 @@ use erlmcp_raft::ReplicaHandle;
 use tokio::runtime::Handle;
 use tokio_util::task::AbortOnDropHandle;
 
-use crate::config::Http;
+use crate::admission::Forwards;
+use crate::config::{Http, ServiceConfig};
 use crate::mcp::RequestStates;
 use crate::pipeline::Pipeline;
 use crate::relay::{self, Relay};
@@ -34,9 +35,10 @@ impl WaitingCalls {
     }
 
     /// The route to those on other nodes.
-    pub(crate) fn relay(&self, replica: ReplicaHandle, http: &Http) -> Relay {
-        let (client, longest) = (replica.client.clone(), Duration::from_millis(http.request_max_ms));
-        Relay::new(self.states.clone(), client, Box::new(move |node| replica.target(node)), longest)
+    pub(crate) fn relay(&self, replica: ReplicaHandle, config: &ServiceConfig) -> Relay {
+        let (client, longest) = (replica.client.clone(), Duration::from_millis(config.http.request_max_ms));
+        let locate = Box::new(move |node| replica.target(node));
+        Relay::new(self.states.clone(), client, locate, Forwards::new(config), longest)
     }
 
     /// `routes` with the one on which responses to them arrive. They are served on the runtime of this call,

@@ -208,7 +208,7 @@ fn serve(
         stop: ending.drain.clone(),
         budget: SharedBudget::of_cluster(&gate),
         traces: components.traces,
-        relay: Some(components.waiting.relay(components.source.replica.clone(), &config.sections.http)),
+        relay: Some(components.waiting.relay(components.source.replica.clone(), &components.service)),
     });
     components.waiting.serve(pipeline.clone());
     let rates = pipeline.rates();

@@ -74,7 +74,8 @@ impl Pipeline {
         request: &ForwardedRequest,
         responder: &Responder,
     ) -> Result<EncodedResponse, RpcError> {
-        let response = self.relay.as_ref().ok_or_else(RequestStates::refusal)?.send(node, request).await?;
+        let relay = self.relay.as_ref().ok_or_else(RequestStates::refusal)?;
+        let response = relay.send(node, request.context.client.key(), request).await?;
         let ForwardedResponse { messages, response, status, error_code } =
             Option::ok_or_else(response, RequestStates::refusal)?;
         for message in messages {

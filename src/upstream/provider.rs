@@ -18,7 +18,7 @@ use super::upstream_state::UpstreamState;
 use crate::api::{Tool, Upstream};
 use crate::mcp::{
     Caller, Catalog, Era, Event, ListKind, LogLevel, Method, Names, Notification, Provider, RawJson,
-    RawObject, Request, Responder, RpcError, Served,
+    RawObject, Request, RequestStates, Responder, RpcError, Served,
 };
 use crate::util::clock;
 
@@ -83,6 +83,11 @@ impl UpstreamProvider {
 
     pub(super) fn state(&self) -> &Arc<UpstreamState> {
         &self.connections.state
+    }
+
+    /// A forged state names no node, so its request is not forwarded and ends here.
+    fn has_forged_state(&self, request: &Request) -> bool {
+        request.params.text("requestState").is_some_and(|state| self.connections.states.is_forged(&state))
     }
 
     /// Rare ways are boxed: a future is as large as its largest way, and each call copies it.
@@ -245,6 +250,7 @@ impl Provider for UpstreamProvider {
                         async { resumed.await.map_err(|failure| state.error_of(&request.method, failure)) };
                     state.in_time(request, responder, pin!(response)).await
                 }
+                None if self.has_forged_state(request) => Err(RequestStates::refusal()),
                 None => state.bounded(request, caller, responder, work).await,
             };
             state.counts.durations.record(clock::monotonic_us().saturating_sub(started_us));

@@ -145,3 +145,16 @@ async fn a_refused_subscription_is_not_sent_to_the_next_child() {
     assert!(!lines.contains("fake://refused"), "{lines}");
     upstreams.stop().await;
 }
+
+#[tokio::test]
+async fn a_forged_request_state_is_refused_and_never_reaches_the_upstream() {
+    let (upstreams, provider) = start_one(fake("up", &[]));
+    let forged = crate::support::deps().states.mint() + "forged";
+    let params = format!(r#"{{"name":"echo","arguments":{{}},"requestState":"{forged}"}}"#);
+    for client in [Client::modern(), Client::legacy()] {
+        let reply = client.send(&provider, "tools/call", &params).await;
+        assert_eq!(reply.error().message, erlmcp::mcp::RequestStates::refusal().message);
+        assert!(!client.call(&provider, "lines", "{}").await.result().to_string().contains("forged"));
+    }
+    upstreams.stop().await;
+}

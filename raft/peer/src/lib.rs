@@ -26,7 +26,7 @@ pub use clock::{PeerClock, millis};
 pub use error::{LeaderHint, PeerError, PeerRefusal};
 pub use links::Links;
 pub use node_tag::NodeTag;
-pub use nonces::CONSENSUS;
+pub use nonces::{CONSENSUS, RELAYED};
 pub use private_file::create_private_file;
 pub use response_auth::VerifiedResponse;
 pub use secret::{ClusterSecret, SecretError};

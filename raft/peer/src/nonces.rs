@@ -1,12 +1,16 @@
-//! Nonces seen, so that no request counts twice; consensus has a budget of its own.
+//! Nonces seen, so that no request counts twice. Consensus and relayed requests of clients each have a budget
+//! of their own.
 //!
-//! However much is forwarded for clients, heartbeats and votes are never turned away for it.
+//! However much is relayed for clients, heartbeats, votes, commands and metrics are never refused for it.
 
 use crate::auth_error::{AuthError, WINDOW_MS};
 use std::collections::HashSet;
 
 /// Paths of consensus begin with this.
 pub const CONSENSUS: &str = "/peer/v2/raft/";
+
+/// Path of the requests that a node relays for its clients.
+pub const RELAYED: &str = "/peer/v1/calls";
 
 /// Number of nonces that one generation of one budget holds (16 bytes each). Beyond it, requests are refused
 /// rather than left unchecked. Heartbeats, votes and entries of 64 members use a tenth of it.
@@ -16,13 +20,20 @@ const NONCES_MAX: usize = 500_000;
 #[derive(Default)]
 pub(crate) struct NonceBook {
     consensus: Nonces,
+    relayed: Nonces,
     others: Nonces,
 }
 
 impl NonceBook {
     /// Notes the nonce of a request for `path`.
     pub(crate) fn admit(&mut self, path: &str, nonce: [u8; 16], now_ms: u64) -> Result<(), AuthError> {
-        let budget = if path.starts_with(CONSENSUS) { &mut self.consensus } else { &mut self.others };
+        let budget = if path.starts_with(CONSENSUS) {
+            &mut self.consensus
+        } else if path == RELAYED {
+            &mut self.relayed
+        } else {
+            &mut self.others
+        };
         budget.admit(nonce, now_ms)
     }
 }
@@ -69,12 +80,24 @@ mod tests {
     }
 
     #[test]
+    fn the_requests_of_the_cluster_are_accepted_during_a_flood_of_relayed_ones() {
+        let mut book = NonceBook::default();
+        for n in 0..NONCES_MAX as u128 {
+            assert_eq!(book.admit(RELAYED, n.to_be_bytes(), 0), Ok(()));
+        }
+        assert_eq!(book.admit(RELAYED, [255; 16], 0), Err(AuthError::Busy));
+        for path in [CONSENSUS, "/peer/v2/other"] {
+            assert_eq!(book.admit(path, [255; 16], 0), Ok(()), "{path}");
+        }
+    }
+
+    #[test]
     fn a_heartbeat_is_accepted_during_a_flood_of_other_requests() {
         let mut book = NonceBook::default();
         for n in 0..NONCES_MAX as u128 {
-            assert_eq!(book.admit("/peer/v2/relay", n.to_be_bytes(), 0), Ok(()));
+            assert_eq!(book.admit("/peer/v2/other", n.to_be_bytes(), 0), Ok(()));
         }
-        assert_eq!(book.admit("/peer/v2/relay", [255; 16], 0), Err(AuthError::Busy));
+        assert_eq!(book.admit("/peer/v2/other", [255; 16], 0), Err(AuthError::Busy));
         for path in ["append", "vote", "pre-vote"].map(|name| format!("{CONSENSUS}{name}")) {
             let nonce = [u8::try_from(path.len()).unwrap(); 16];
             assert_eq!(book.admit(&path, nonce, 0), Ok(()), "{path}");

@@ -46,6 +46,8 @@ pub(crate) struct Connections {
     pub(crate) changes: Arc<ListChanges>,
     /// Calls that wait for responses of their clients.
     pub(crate) suspended: Arc<SuspendedCalls>,
+    /// Recognises the states of such calls.
+    pub(crate) states: RequestStates,
     /// A call arrived while it was not available: try again.
     wake: Notify,
     all_requests: Arc<RequestTable>,
@@ -72,10 +74,11 @@ impl Connections {
         tasks: TaskTracker,
     ) -> Arc<Connections> {
         let kept = Duration::from_millis(state.options.gateway.input_timeout_ms);
-        let suspended = SuspendedCalls::new(states, kept, tasks.clone(), stop.clone());
+        let suspended = SuspendedCalls::new(states.clone(), kept, tasks.clone(), stop.clone());
         Arc::new(Connections {
             state,
             suspended,
+            states,
             connector,
             are_apart,
             availability: EraAvailability::new(),
