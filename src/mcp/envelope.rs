@@ -5,6 +5,8 @@ use std::hash::{DefaultHasher, Hash as _, Hasher as _};
 
 use bytes::{Buf as _, Bytes};
 use bytestring::ByteString;
+use serde::Deserialize as _;
+use serde_json::value::RawValue;
 
 use super::raw_json::{BorrowedObject, text_of};
 use super::scan::{DEPTH_MAX, MemberRanges, scan};
@@ -14,6 +16,25 @@ use super::{Id, Meta, Method, RawJson, RawObject, RpcError};
 /// Members of a request's params that may be absent.
 const OPTIONAL: [&str; 7] =
     ["_meta", "arguments", "context", "cursor", "inputResponses", "requestState", "task"];
+
+/// An empty `_meta` as PHP writes it.
+const META_AS_LIST: &str = "\"_meta\":[]";
+/// Members of a result that hold objects of the protocol, or lists of them. Each may have a `_meta`.
+const NESTED: [&str; 11] = [
+    "content",
+    "contents",
+    "messages",
+    "prompts",
+    "resource",
+    "resourceTemplates",
+    "resources",
+    "roots",
+    "task",
+    "tasks",
+    "tools",
+];
+/// Levels of such objects: a message has content, which has a resource.
+const NESTED_DEPTH: usize = 3;
 
 /// A message in either direction.
 #[derive(Debug)]
@@ -167,7 +188,7 @@ fn read(frame: Bytes, is_of_client: bool) -> Result<Message, (Option<Id>, RpcErr
 /// -32700 if `frame` is not a JSON array.
 pub fn split_batch(frame: Bytes) -> Result<Vec<Bytes>, RpcError> {
     let text = utf8(frame)?;
-    let all: Vec<&serde_json::value::RawValue> =
+    let all: Vec<&RawValue> =
         serde_json::from_str(&text).map_err(|error| RpcError::parse(error.to_string()))?;
     Ok(all.into_iter().map(|one| text.slice_ref(one.get()).into_bytes()).collect())
 }
@@ -228,16 +249,45 @@ fn mend_optional(params: &mut RawObject) {
     }
 }
 
-/// The result, which is an object, where PHP has written empty objects as `[]`.
+/// The result, which is an object, where PHP has written empty objects as `[]`. The data of tools and users
+/// stays as it is.
 fn with_objects(result: RawJson) -> RawJson {
-    const META: &str = "\"_meta\":[]";
     let text = result.get();
     if text == "[]" {
         return RawObject::new().to_raw();
     }
-    // In a string, the quotes would have a backslash before them.
-    let mended = text.contains(META).then(|| RawJson::parse(text.replace(META, "\"_meta\":{}")));
-    mended.and_then(Result::ok).unwrap_or(result)
+    if !text.contains(META_AS_LIST) {
+        return result;
+    }
+    let mut mended = text.to_owned();
+    find_meta_lists(text, NESTED_DEPTH, &mut |list| {
+        let at = list.as_ptr().addr() - text.as_ptr().addr();
+        mended.replace_range(at..at + list.len(), "{}");
+    });
+    RawJson::checked(mended)
+}
+
+/// Passes each `_meta` that is `[]` to `found`, as a slice of `json`: that of this object of the protocol,
+/// and those of the objects that are up to `depth` levels below it.
+fn find_meta_lists(json: &str, depth: usize, found: &mut impl FnMut(&str)) {
+    let object = json.contains(META_AS_LIST).then(|| BorrowedObject::of(json));
+    let Some(Ok(object)) = object else { return };
+    object.get("_meta").filter(|meta| *meta == "[]").into_iter().for_each(&mut *found);
+    // Beside `action`, `content` is the input of a user.
+    if depth == 0 || object.get("action").is_some() {
+        return;
+    }
+    for nested in NESTED.iter().filter_map(|name| object.get(name)) {
+        let Some(mut rest) = nested.strip_prefix('[') else {
+            find_meta_lists(nested, depth - 1, found);
+            continue;
+        };
+        while let Ok(item) = <&RawValue>::deserialize(&mut serde_json::Deserializer::from_str(rest)) {
+            find_meta_lists(item.get(), depth - 1, found);
+            let after = rest.trim_ascii_start()[item.get().len()..].trim_ascii_start();
+            rest = after.strip_prefix(',').unwrap_or_default();
+        }
+    }
 }
 
 /// Reads a response. `ranges` are those of its result, unless that name has escapes.
@@ -315,6 +365,23 @@ mod tests {
             let text = format!(r#"{{"jsonrpc":"2.0","id":1,"result":{result}}}"#);
             let Ok(Message::Response(response)) = parse(text.to_owned()) else { panic!("no response") };
             assert_eq!(response.outcome.unwrap().get(), read);
+        }
+    }
+
+    #[test]
+    fn only_the_meta_of_the_protocol_is_mended_and_no_data_of_a_tool_or_user() {
+        // `@` is a `_meta` of the protocol.
+        for result in [
+            r#"{"structuredContent":{"row":{"_meta":[]},"content":[{"_meta":[]}],"_meta":[]},@}"#,
+            r#"{"content":[ {@} , 7,{"resource":{@},"input":{"_meta":[]}} ],"_meta":{"a":{"_meta":[]}}}"#,
+            r#"{"tools":[{"inputSchema":{"default":{"_meta":[]}},@},{@}]}"#,
+            r#"{"messages":[{"content":{"resource":{@},@}}]}"#,
+            r#"{"action":"accept","content":{"_meta":[]},@}"#,
+        ] {
+            let sent = result.replace('@', META_AS_LIST);
+            let text = format!(r#"{{"jsonrpc":"2.0","id":1,"result":{sent}}}"#);
+            let Ok(Message::Response(response)) = parse(text) else { panic!("no response") };
+            assert_eq!(response.outcome.unwrap().get(), result.replace('@', r#""_meta":{}"#));
         }
     }
 
