@@ -28,6 +28,8 @@ pub mod session;
 pub mod api;
 pub mod mcp;
 
+pub mod memory;
+
 pub mod auth;
 
 pub mod config;

@@ -24,20 +24,21 @@ section! {
     /// Addresses of your proxies, for example "10.0.0.0/8" or "fd00::1". The node trusts their
     /// X-Forwarded-For header: the client is its last entry that is not a trusted proxy.
     trusted_proxies: Vec<String> = [], Kind::Texts;
-    /// Time limit for the headers of a request.
+    /// Time limit for the headers of a request, and for a message by TCP or WebSocket, from the first byte.
     header_timeout_ms: u64 = 10_000, 100..=600_000, "milliseconds";
     /// Size limit for all headers of a request together. Larger ones get status 431.
     header_bytes_max: usize = 65_536, 8192..=1_048_576, "bytes";
     /// Size limit for one message from a client. Larger ones get status 413. The default is the limit of the
     /// official SDKs.
     body_bytes_max: usize = 4_194_304, 1024..=67_108_864, "bytes";
-    /// Memory limit for all messages that are arriving or being served. If it is exceeded, the client with
-    /// the highest use gets status 408 for its oldest message. With little memory, the node lowers this value
-    /// to a sixteenth of it.
+    /// Memory limit for all messages that are arriving, waiting or being served, suspended calls included.
+    /// One client's requests may use half of it, small ones three quarters. If it is exceeded, the client
+    /// that uses most loses its oldest unfinished message. With little memory, the node lowers this value to
+    /// a sixteenth of it.
     bodies_bytes_max: usize = 50_331_648, 1_048_576..=1_099_511_627_776, "bytes";
-    /// Memory limit for large responses that clients have not read yet. If it is exceeded, the client with
-    /// the highest use loses the connection with its oldest one. With little memory, the node lowers this
-    /// value to an eighth of it.
+    /// Memory limit for output that clients have not read yet. If it is exceeded, the client that uses most
+    /// loses its notifications, and then the connection with its oldest response. With little memory, the
+    /// node lowers this value to an eighth of it.
     responses_bytes_max: usize = 100_663_296, 1_048_576..=1_099_511_627_776, "bytes";
     /// Time from connecting to the end of the first request. Slower clients are disconnected.
     first_message_timeout_ms: u64 = 10_000, 100..=600_000, "milliseconds";
@@ -94,7 +95,8 @@ section! {
     /// Limits of one client.
     Limits: Default = "limits";
 
-    /// Requests in flight of one session or connection.
+    /// Requests in flight of one session or connection, and listening streams of one connection. On a
+    /// connection that stays open, up to 1,000 further requests wait.
     requests_in_flight: u32 = 100, 1..=100_000, "requests";
     /// Requests in flight that this node forwards to other nodes for one client: those that continue a
     /// suspended call there. Applies to exempt addresses too, and if enabled is false.
@@ -150,9 +152,13 @@ section! {
     /// Sessions of one user on this node. Clients without credentials have only the limit per_node_max.
     per_principal_max: u32 = 10_000, 1..=10_000_000, "sessions";
     /// Memory limit for all sessions: client descriptions, subscriptions and stored events. If it is
-    /// exceeded, the client with the highest use loses its longest idle session. With little memory, the node
-    /// lowers this value to an eighth of it.
+    /// exceeded, the client that uses most loses stored notifications, then results, then its longest idle
+    /// session. With little memory, the node lowers this value to an eighth of it.
     bytes_max: usize = 134_217_728, 65_536..=1_099_511_627_776, "bytes";
+    /// Memory limit for all listening streams of modern clients (subscriptions/listen), about 2 KB each. If
+    /// it is exceeded, the client that uses most loses its oldest stream. With little memory, the node lowers
+    /// this value to an eighth of it.
+    listen_bytes_max: usize = 67_108_864, 4096..=1_099_511_627_776, "bytes";
     /// Time limit for the response to an input request of a tool (elicitation).
     elicitation_timeout_s: u64 = 600, 1..=86_400, "seconds";
 }

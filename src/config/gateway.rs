@@ -29,6 +29,9 @@ section! {
     /// Time for a modern client to respond to an input request of a legacy upstream. Meanwhile the call is
     /// suspended; then it is cancelled.
     input_timeout_ms: u64 = 300_000, 100..=86_400_000, "milliseconds";
+    /// A shared process can ask only one client at a time for input. An input request that has been open for
+    /// this time is cancelled when a call of another client needs to ask.
+    shared_input_ms: u64 = 20_000, 0..=86_400_000, "milliseconds";
     /// Longest time after the start of a node for which it is not ready, because upstreams are still
     /// starting.
     start_wait_ms: u64 = 8_000, 0..=600_000, "milliseconds";

@@ -92,6 +92,12 @@ impl ClientCapabilities {
         })
     }
 
+    /// Bytes that it takes beside its text.
+    #[must_use]
+    pub fn table_bytes(&self) -> usize {
+        self.members.table_bytes()
+    }
+
     /// Whether `name` is declared: `elicitation`, `sampling`, `roots`, ...
     #[must_use]
     pub fn has(&self, name: &str) -> bool {

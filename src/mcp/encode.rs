@@ -52,6 +52,12 @@ pub fn encode_notification(method: &str, params: Option<&RawJson>) -> Bytes {
     Bytes::from(format!(r#"{{"jsonrpc":"2.0","method":{}{params}}}"#, raw(method)))
 }
 
+/// Whether a message that this module has encoded is a notification.
+#[must_use]
+pub fn is_notification(message: &[u8]) -> bool {
+    message.starts_with(br#"{"jsonrpc":"2.0","method":"#)
+}
+
 /// `{"jsonrpc":"2.0","id":…,"method":…,"params":…}`
 #[must_use]
 pub fn encode_request(id: &Id, method: &str, params: Option<&RawJson>) -> Bytes {

@@ -2,6 +2,7 @@
 
 use std::borrow::Cow;
 use std::hash::{DefaultHasher, Hash as _, Hasher as _};
+use std::sync::Arc;
 
 use bytes::{Buf as _, Bytes};
 use bytestring::ByteString;
@@ -12,6 +13,7 @@ use super::raw_json::{BorrowedObject, text_of};
 use super::scan::{DEPTH_MAX, MemberRanges, scan};
 use super::spelling::{ENVELOPE, check_params};
 use super::{Id, Meta, Method, RawJson, RawObject, RpcError};
+use crate::memory::Charge;
 
 /// Members of a request's params that may be absent.
 const OPTIONAL: [&str; 7] =
@@ -38,6 +40,7 @@ const NESTED_DEPTH: usize = 3;
 
 /// A message in either direction.
 #[derive(Debug)]
+#[allow(clippy::large_enum_variant, reason = "nearly every message is a request")]
 pub enum Message {
     /// Expects a response.
     Request(Request),
@@ -99,6 +102,8 @@ pub struct Notification {
     pub method: Method,
     /// The members of `params`, raw; empty if there were none.
     pub params: RawObject,
+    /// The memory of a client's notification, as for a request.
+    pub charge: Option<Arc<Charge>>,
 }
 
 impl Notification {
@@ -182,15 +187,14 @@ fn read(frame: Bytes, is_of_client: bool) -> Result<Message, (Option<Id>, RpcErr
     message.map_err(|failure| (id(), failure))
 }
 
-/// The messages of a batch, not read yet.
+/// Copies of the first messages of a batch, not read yet: up to one more than `max`.
 ///
 /// # Errors
 /// -32700 if `frame` is not a JSON array.
-pub fn split_batch(frame: Bytes) -> Result<Vec<Bytes>, RpcError> {
-    let text = utf8(frame)?;
-    let all: Vec<&RawValue> =
-        serde_json::from_str(&text).map_err(|error| RpcError::parse(error.to_string()))?;
-    Ok(all.into_iter().map(|one| text.slice_ref(one.get()).into_bytes()).collect())
+pub fn split_batch(frame: Bytes, max: usize) -> Result<Vec<Bytes>, RpcError> {
+    let batch = RawJson::parse(utf8(frame)?).map_err(|error| RpcError::parse(error.to_string()))?;
+    let messages = batch.elements(max).ok_or_else(|| RpcError::parse("a batch is an array"))?;
+    Ok(messages.iter().map(|message| message.detached().into_bytes()).collect())
 }
 
 /// The text without the byte order mark that some writers begin with (RFC 8259, section 8.1).
@@ -221,9 +225,9 @@ fn read_call(
         Err(error) => return Err(RpcError::invalid_params(format!("params: {error}")).with_status(400)),
     };
     match (envelope.get("id"), id) {
-        (None, _) => Ok(Message::Notification(Notification { method, params })),
+        (None, _) => Ok(Message::Notification(Notification { method, params, charge: None })),
         (Some("null"), None) if method.is_notification() => {
-            Ok(Message::Notification(Notification { method, params }))
+            Ok(Message::Notification(Notification { method, params, charge: None }))
         }
         (Some(_), None) => Err(RpcError::invalid_request("\"id\" must be a string or an integer")),
         (Some(_), Some(id)) => {

@@ -1,10 +1,13 @@
 //! `params._meta`, as far as the node reads it.
 
+use std::sync::Arc;
+
 use serde::Deserialize;
 use smol_str::SmolStr;
 
 use super::raw_json::text_of;
 use super::{RawJson, RawObject, RpcError};
+use crate::memory::Charge;
 use crate::telemetry::OpenSpan;
 
 /// Severity of a log message, with the protocol's names (RFC 5424).
@@ -42,6 +45,8 @@ pub struct Meta {
     pub has_others: bool,
     /// The node's own span of the request, if it is traced.
     pub span: Option<OpenSpan>,
+    /// The memory of a client's request. It counts as long as the request or a copy of it is held.
+    pub charge: Option<Arc<Charge>>,
 }
 
 /// Prefix of members of `_meta` that only the modern era has.

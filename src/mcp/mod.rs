@@ -4,6 +4,7 @@
 
 mod caller;
 mod catalog;
+mod digest;
 mod encode;
 mod entry;
 mod envelope;
@@ -29,9 +30,10 @@ mod task;
 
 pub use caller::{Caller, ClientCapabilities, SessionPort};
 pub use catalog::{Catalog, Item, List, ListKind, ServerCapabilities};
+pub use digest::JsonDigest;
 pub use encode::{
     encode_call, encode_error, encode_error_without_id, encode_modern_result, encode_notification,
-    encode_request, encode_result, encode_result_parts, one_line,
+    encode_request, encode_result, encode_result_parts, is_notification, one_line,
 };
 pub use envelope::{Message, Notification, Request, Response, parse, parse_from_client, split_batch};
 pub use era::{Era, LEGACY_LATEST, MODERN_LATEST, Version};

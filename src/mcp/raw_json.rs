@@ -16,6 +16,7 @@ use serde_json::value::RawValue;
 use smallvec::SmallVec;
 
 use super::scan::{DEPTH_MAX, MEMBERS_MAX, MemberRange, MemberRanges, scan};
+use crate::memory::Charge;
 
 /// Deepest nesting of a value. The node wraps parts of messages in a few levels of its own.
 const VALUE_DEPTH_MAX: usize = 2 * DEPTH_MAX;
@@ -88,6 +89,24 @@ impl RawJson {
     #[must_use]
     pub fn detached(&self) -> RawJson {
         RawJson::checked(self.get())
+    }
+
+    /// The same value; `charge` lasts as long as it or any part of it.
+    #[must_use]
+    pub fn charged(self, charge: Charge) -> RawJson {
+        let Ok(text) = ByteString::try_from(charge.attach(self.into_bytes())) else {
+            unreachable!("it was text")
+        };
+        RawJson::checked(text)
+    }
+
+    /// Its first elements, up to one more than `max`, so that a long array takes no memory. `None` if it is
+    /// not an array.
+    #[must_use]
+    pub fn elements(&self, max: usize) -> Option<Vec<RawJson>> {
+        let (text, mut ranges) = (Some(self.get()).filter(|text| text.starts_with('['))?, Vec::new());
+        scan(text, VALUE_DEPTH_MAX, |scanner| scanner.elements(&mut ranges, max)).ok()?;
+        Some(ranges.into_iter().map(|range| self.part(&text[range])).collect())
     }
 
     /// Its members.

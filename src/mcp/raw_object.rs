@@ -116,6 +116,12 @@ impl RawObject {
         Some(self.0.remove(at).1)
     }
 
+    /// Bytes that its table of members takes, beside their text.
+    #[must_use]
+    pub fn table_bytes(&self) -> usize {
+        size_of_val(self.0.as_slice())
+    }
+
     /// Whether there are no members.
     #[must_use]
     pub fn is_empty(&self) -> bool {

@@ -50,10 +50,18 @@ refusals! {
         "too many sessions of one principal (session.per_principal_max); end some";
     /// This session has too many requests in flight.
     RequestsFull = 42_902, "requests_full",
-        "too many requests in flight in this session (limits.requests_in_flight); wait for responses first";
-    /// This node has too many open listening streams.
+        "too many requests in flight in this session or connection (limits.requests_in_flight); wait for \
+         responses first";
+    /// The requests of this client use its share of the node's memory.
+    ClientMemoryFull = 42_909, "client_memory_full",
+        "your requests in flight use your share of this node's memory (http.bodies_bytes_max); wait for \
+         responses first";
+    /// This client has its share of the subscriptions.
+    SubscriptionsFull = 42_910, "subscriptions_full",
+        "your subscriptions use your share of this node's memory (session.bytes_max); end some";
+    /// The listening streams of this node use all their memory, and this client uses the most.
     ListenersFull = 50_303, "listeners_full",
-        "too many event streams on this node; try again soon";
+        "too many listening streams on this node (session.listen_bytes_max); try again soon";
     /// This node is stopping.
     Stopping = 50_304, "stopping",
         "this node is stopping; try another node";

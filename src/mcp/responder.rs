@@ -1,7 +1,8 @@
 //! The channel to the client while one request runs: messages that precede its result, and server requests to
 //! the client.
 //!
-//! Bounded: if a client does not read, `send` waits, which slows down the provider. Messages never pile up.
+//! Bounded: `send` waits until the task of the call has taken earlier messages. That task never waits for the
+//! client.
 
 use std::collections::HashMap;
 use std::sync::Arc;

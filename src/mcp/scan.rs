@@ -99,6 +99,18 @@ impl Scanner<'_> {
         })
     }
 
+    /// Passes an array. The positions of its elements are added to `found`, up to one more than `max`.
+    pub(super) fn elements(&mut self, found: &mut Vec<Range<usize>>, max: usize) -> Option<()> {
+        self.peek().filter(|first| *first == b'[')?;
+        self.sequence(b']', |scanner| {
+            scanner.peek()?;
+            let start = scanner.at;
+            scanner.value()?;
+            found.extend((found.len() <= max).then_some(start..scanner.at));
+            Some(())
+        })
+    }
+
     /// Passes an opening bracket, items with commas between them, and `close`.
     fn sequence(&mut self, close: u8, mut item: impl FnMut(&mut Self) -> Option<()>) -> Option<()> {
         self.depth_left = self.depth_left.checked_sub(1)?;

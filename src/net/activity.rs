@@ -12,6 +12,7 @@ use futures_util::task::AtomicWaker;
 use parking_lot::Mutex;
 use tokio::sync::oneshot;
 
+use crate::memory::Evict;
 use crate::util::clock;
 
 /// Time for a connection without any request to send one, once the node drains.
@@ -150,6 +151,15 @@ impl Activity {
             // The receiver may be gone.
             let _ = closed.send(());
         }
+    }
+}
+
+impl Evict for Activity {
+    fn evict(&self, key: &'static str) {
+        if self.close.load(Ordering::Relaxed) != CloseReason::Cut as u8 {
+            tracing::info!(key, "closed a connection of the client that uses most memory");
+        }
+        self.cut();
     }
 }
 

@@ -12,4 +12,4 @@ pub use activity::{Activity, Serving};
 pub use admitted::Admitted;
 pub use ending::Ending;
 pub use listener::{Clients, Listener, ListenerOptions, Protocol, Stream, bind, serve};
-pub use socket::{PARTING_TIME, Socket, Timeouts, part};
+pub use socket::{PARTING_TIME, Socket, SocketLimits, UNCHARGED_BYTES, part};

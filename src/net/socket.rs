@@ -5,6 +5,8 @@
 //! socket has no data, so busy connections have no overhead. Idle connections end elsewhere, see
 //! `connection`. Before each use of the socket it checks the clock: a process that was stopped for long must
 //! not serve a byte after the end of its share.
+//!
+//! While it waits for its client, the unfinished head and the unsent bytes are charged to that client.
 
 use std::io;
 use std::pin::Pin;
@@ -20,12 +22,23 @@ use tokio_util::either::Either;
 use super::admitted::Admitted;
 use super::listener::Stream;
 use crate::admission::Turn;
+use crate::auth::ClientKey;
+use crate::memory::{Charge, ClientMemory, MemoryBudget, Rank};
 use crate::util::clock;
 use crate::util::timer::Deadline;
 
-/// Time limit of each wait.
-#[derive(Clone, Copy, Debug)]
-pub struct Timeouts {
+/// Unfinished input up to this size is part of the fixed cost of a connection, in bytes.
+pub const UNCHARGED_BYTES: usize = 1024;
+/// Most unsent bytes that the socket charges. A larger message has a charge of its own.
+const UNSENT_BYTES_MAX: usize = 128 * 1024;
+/// Bytes that are read ahead to see the end of the connection behind them.
+const READ_AHEAD_BYTES: usize = UNCHARGED_BYTES;
+
+/// Time and memory for each wait.
+#[derive(Clone, Debug)]
+pub struct SocketLimits {
+    /// The budgets to which waiting bytes are charged.
+    pub memory: ClientMemory,
     /// From connecting to the end of the first head.
     pub first: Duration,
     /// From the first byte of a head to its end.
@@ -47,32 +60,40 @@ enum Wait {
 /// [`io::ErrorKind::ConnectionAborted`] once its turn is over and it may not stay.
 pub struct Socket<S> {
     inner: S,
-    timeouts: Arc<Timeouts>,
+    limits: Arc<SocketLimits>,
     connection: Admitted,
+    client: ClientKey,
     turn: Arc<Turn>,
     /// Requests begun when the last byte arrived.
     begun: usize,
     wait: Wait,
-    arrived: usize,
+    /// Bytes of the head that is arriving, and their charge.
+    head_bytes: usize,
+    head: Option<Box<Charge>>,
     timer: Option<Deadline>,
     /// Bytes that were read too early, and are read again first.
     unread: Option<Box<Bytes>>,
-    stall: Option<Pin<Box<Sleep>>>,
+    stall: Option<Box<Stall>>,
 }
 
+/// A write that waits for the client: its time limit, and the charge of its bytes.
+type Stall = (Pin<Box<Sleep>>, Option<Charge>);
+
 impl<S> Socket<S> {
-    /// Watches `inner`, the socket of this connection.
-    pub fn new(inner: S, timeouts: Arc<Timeouts>, connection: Admitted) -> Socket<S> {
-        let timer = Some(Deadline::after(timeouts.first));
+    /// Watches `inner`, the socket of this connection of `client`.
+    pub fn new(inner: S, limits: Arc<SocketLimits>, connection: Admitted, client: ClientKey) -> Socket<S> {
+        let timer = Some(Deadline::after(limits.first));
         let turn = connection.slot.turn();
         Socket {
             inner,
-            timeouts,
+            limits,
             connection,
+            client,
             turn,
             begun: 0,
             wait: Wait::First,
-            arrived: 0,
+            head_bytes: 0,
+            head: None,
             timer,
             unread: None,
             stall: None,
@@ -84,14 +105,22 @@ impl<S> Socket<S> {
         &self.connection
     }
 
-    /// Notes that what has arrived is whole, although no request came of it.
-    pub fn note_whole(&mut self) {
-        (self.wait, self.timer) = (Wait::Nothing, None);
+    /// Charges `client` from now on: a proxy has named it.
+    pub fn set_client(&mut self, client: ClientKey) {
+        self.client = client;
     }
 
-    /// Bytes that have arrived since the last call.
-    pub fn take_arrived(&mut self) -> usize {
-        std::mem::take(&mut self.arrived)
+    /// Leaves the limits for the bytes that have arrived to the caller. The first message stays due.
+    pub fn hand_over(&mut self) {
+        (self.head_bytes, self.head) = (0, None);
+        if self.wait != Wait::First {
+            (self.wait, self.timer) = (Wait::Nothing, None);
+        }
+    }
+
+    /// Charges `bytes`; the connection is closed if they are evicted.
+    fn charge(&self, budget: &MemoryBudget, bytes: usize) -> Option<Charge> {
+        budget.lend(self.client, bytes, Rank::Essential, Arc::downgrade(&self.connection.activity) as _)
     }
 
     /// Puts `bytes` back, so that the next read returns them. They are copied out of their buffer.
@@ -113,8 +142,12 @@ impl<S> Socket<S> {
     }
 
     /// Bytes arrived: they belong to a head unless a request is being served.
-    fn received(&mut self) {
-        self.begun = self.connection.activity.begun();
+    fn received(&mut self, bytes: usize) {
+        let begun = self.connection.activity.begun();
+        if std::mem::replace(&mut self.begun, begun) != begun {
+            (self.head_bytes, self.head) = (0, None);
+        }
+        self.head_bytes += bytes;
         let is_serving = self.connection.activity.is_serving();
         self.wait = match self.wait {
             Wait::First if self.begun == 0 => Wait::First,
@@ -124,7 +157,7 @@ impl<S> Socket<S> {
                 Wait::Nothing
             }
             _ => {
-                self.timer = Some(Deadline::after(self.timeouts.head));
+                self.timer = Some(Deadline::after(self.limits.head));
                 Wait::Head
             }
         };
@@ -135,7 +168,13 @@ impl<S> Socket<S> {
         if self.connection.activity.is_serving() || self.connection.activity.begun() != self.begun {
             self.begun = self.connection.activity.begun();
             self.wait = Wait::Nothing;
-            self.timer = None;
+            (self.timer, self.head_bytes, self.head) = (None, 0, None);
+        }
+        if self.head_bytes > UNCHARGED_BYTES {
+            match &self.head {
+                Some(head) => head.grow_to(self.head_bytes),
+                None => self.head = self.charge(&self.limits.memory.requests, self.head_bytes).map(Box::new),
+            }
         }
         match &mut self.timer {
             Some(timer) => Pin::new(timer).poll(cx).map(|()| timed_out("the client sends nothing")),
@@ -144,15 +183,22 @@ impl<S> Socket<S> {
     }
 
     /// Settles a write: progress resets the timeouts, no progress uses it up.
-    fn settle<T>(&mut self, cx: &mut Context<'_>, polled: Poll<io::Result<T>>) -> Poll<io::Result<T>> {
+    fn settle<T>(
+        &mut self,
+        cx: &mut Context<'_>,
+        polled: Poll<io::Result<T>>,
+        unsent: impl FnOnce() -> usize,
+    ) -> Poll<io::Result<T>> {
         self.connection.activity.set_unsent(true);
         if polled.is_ready() {
             self.stall = None;
             return polled;
         }
-        let write = self.timeouts.write;
-        let stall = self.stall.get_or_insert_with(|| Box::pin(tokio::time::sleep(write)));
-        stall.as_mut().poll(cx).map(|()| Err(timed_out("the client does not read")))
+        let stall = self.stall.take().unwrap_or_else(|| {
+            let charge = self.charge(&self.limits.memory.responses, unsent().clamp(1, UNSENT_BYTES_MAX));
+            Box::new((Box::pin(tokio::time::sleep(self.limits.write)), charge))
+        });
+        self.stall.insert(stall).0.as_mut().poll(cx).map(|()| Err(timed_out("the client does not read")))
     }
 }
 
@@ -173,18 +219,38 @@ impl Socket<Stream> {
         if polled.is_ready() { polled } else { self.poll_patience(cx).map(Err) }
     }
 
-    /// Ready when the client has closed the connection. If it sends bytes instead, they stay to be read, and
-    /// a close behind them is not noticed.
+    /// Ready when the client has closed the connection. Bytes that it has sent before stay to be read. A
+    /// close behind more than 1 KiB of them is not noticed.
     pub fn poll_closed(&mut self, cx: &mut Context<'_>) -> Poll<()> {
-        if self.unread.is_none() {
-            let mut byte = [0];
-            let mut read = ReadBuf::new(&mut byte);
-            if ready!(Pin::new(&mut *self).poll_read(cx, &mut read)).is_err() || read.filled().is_empty() {
+        let mut buffer = [0; READ_AHEAD_BYTES];
+        loop {
+            let ahead = self.unread.as_ref().map_or(0, |ahead| ahead.len());
+            if ahead >= READ_AHEAD_BYTES {
+                return Poll::Pending;
+            }
+            let mut read = ReadBuf::new(&mut buffer[ahead..]);
+            if self.check().is_err()
+                || ready!(self.poll_inner(cx, &mut read)).is_err()
+                || read.filled().is_empty()
+            {
                 return Poll::Ready(());
             }
-            self.unread(&byte);
+            let earlier = self.unread.take().unwrap_or_default();
+            self.unread = Some(Box::new([&earlier, read.filled()].concat().into()));
         }
-        Poll::Pending
+    }
+}
+
+impl<S: AsyncRead + Unpin> Socket<S> {
+    /// Reads from the client, past the bytes that were put back.
+    fn poll_inner(&mut self, cx: &mut Context<'_>, buf: &mut ReadBuf<'_>) -> Poll<io::Result<()>> {
+        let before = buf.filled().len();
+        match Pin::new(&mut self.inner).poll_read(cx, buf) {
+            Poll::Ready(Ok(())) if buf.filled().len() > before => self.received(buf.filled().len() - before),
+            Poll::Ready(read) => read?,
+            Poll::Pending => return self.poll_patience(cx).map(Err),
+        }
+        Poll::Ready(Ok(()))
     }
 }
 
@@ -202,22 +268,10 @@ impl<S: AsyncRead + Unpin> AsyncRead for Socket<S> {
         if let Some(mut unread) = self.unread.take() {
             let part = unread.split_to(unread.len().min(buf.remaining()));
             buf.put_slice(&part);
-            self.arrived += part.len();
             self.unread = (!unread.is_empty()).then_some(unread);
             return Poll::Ready(Ok(()));
         }
-        let before = buf.filled().len();
-        match Pin::new(&mut self.inner).poll_read(cx, buf) {
-            Poll::Ready(Ok(())) => {
-                if buf.filled().len() > before {
-                    self.arrived += buf.filled().len() - before;
-                    self.received();
-                }
-                Poll::Ready(Ok(()))
-            }
-            Poll::Ready(Err(error)) => Poll::Ready(Err(error)),
-            Poll::Pending => self.poll_patience(cx).map(Err),
-        }
+        self.poll_inner(cx, buf)
     }
 }
 
@@ -225,7 +279,7 @@ impl<S: AsyncWrite + Unpin> AsyncWrite for Socket<S> {
     fn poll_write(mut self: Pin<&mut Self>, cx: &mut Context<'_>, buf: &[u8]) -> Poll<io::Result<usize>> {
         self.check()?;
         let polled = Pin::new(&mut self.inner).poll_write(cx, buf);
-        self.settle(cx, polled)
+        self.settle(cx, polled, || buf.len())
     }
 
     fn poll_write_vectored(
@@ -235,7 +289,7 @@ impl<S: AsyncWrite + Unpin> AsyncWrite for Socket<S> {
     ) -> Poll<io::Result<usize>> {
         self.check()?;
         let polled = Pin::new(&mut self.inner).poll_write_vectored(cx, bufs);
-        self.settle(cx, polled)
+        self.settle(cx, polled, || bufs.iter().map(|buf| buf.len()).sum())
     }
 
     fn is_write_vectored(&self) -> bool {
@@ -279,7 +333,13 @@ mod tests {
         let time = Duration::from_secs(10);
         let slot = Arc::new(gate.admit().unwrap());
         let connection = Admitted { slot, activity: Arc::default(), arrival: Default::default() };
-        Socket::new(ours, Arc::new(Timeouts { first: time, head: time, write: time }), connection)
+        let limits = SocketLimits {
+            memory: ClientMemory::new(&Default::default()),
+            first: time,
+            head: time,
+            write: time,
+        };
+        Socket::new(ours, Arc::new(limits), connection, ClientKey::Address([127, 0, 0, 1].into()))
     }
 
     fn socket() -> (Socket<DuplexStream>, DuplexStream, Arc<Activity>) {
@@ -350,6 +410,19 @@ mod tests {
         let start = tokio::time::Instant::now();
         assert_eq!(socket.write_all(b"5").await.unwrap_err().kind(), io::ErrorKind::TimedOut);
         assert_eq!(start.elapsed().as_secs(), 10);
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn an_unfinished_head_and_unsent_bytes_are_charged_while_the_socket_waits() {
+        let (ours, mut theirs) = duplex(5_000);
+        let mut socket = watch(ours, &Gate::alone(1));
+        let memory = socket.limits.memory.clone();
+        theirs.write_all(&[b'x'; 5_000]).await.unwrap();
+        assert!(socket.read_exact(&mut [0; 6_000]).await.is_err());
+        assert!(socket.write_all(&[b'x'; 7_000]).await.is_err());
+        assert_eq!((memory.requests.used(), memory.responses.used()), (5_000, 2_000));
+        drop(socket);
+        assert_eq!((memory.requests.used(), memory.responses.used()), (0, 0));
     }
 
     #[tokio::test]

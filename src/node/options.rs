@@ -65,6 +65,7 @@ pub(super) fn service(configured: &Config, files: &FilesPlan) -> ServiceConfig {
         let part = |of: u64| usize::try_from(bytes / of).unwrap_or(usize::MAX);
         let bodies = part(BODIES_PART).max(config.http.body_bytes_max);
         config.session.bytes_max = config.session.bytes_max.min(part(SESSIONS_PART));
+        config.session.listen_bytes_max = config.session.listen_bytes_max.min(part(SESSIONS_PART));
         config.http.bodies_bytes_max = config.http.bodies_bytes_max.min(bodies);
         // One response of the greatest length must fit.
         let responses = part(RESPONSES_PART).max(configured.sections.gateway.message_bytes_max);
@@ -104,6 +105,7 @@ pub fn lowered_limits(config: &Config) -> Vec<LimitInEffect> {
         of_memory("http.bodies_bytes_max", |config| config.http.bodies_bytes_max),
         of_memory("http.responses_bytes_max", |config| config.http.responses_bytes_max),
         of_memory("session.bytes_max", |config| config.session.bytes_max),
+        of_memory("session.listen_bytes_max", |config| config.session.listen_bytes_max),
     ];
     let lowered = of_node.into_iter().filter(|limit| limit.lowered_because.is_some());
     lowered.chain(lowered_of_upstreams(config, &files)).collect()

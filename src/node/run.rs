@@ -29,7 +29,7 @@ use crate::cluster::{drain, leader_log, metrics_sync};
 use crate::config::{Config, FilesPlan, ServiceConfig};
 use crate::monitor::{ClusterMetrics, Recorder};
 use crate::net::{Clients, Ending, Listener, ListenerOptions};
-use crate::pipeline::{LISTENERS_MAX, Pipeline, PipelineOptions, Snapshot};
+use crate::pipeline::{Pipeline, PipelineOptions, Snapshot};
 use crate::router::{Router, TaskKey};
 use crate::telemetry::Traces;
 use crate::telemetry::metrics::History;
@@ -203,7 +203,6 @@ fn serve(
         server_info: options::server_info(),
         node_id: config.node_id,
         config: components.service.clone(),
-        listeners_max: LISTENERS_MAX,
         drain: ending.state.clone(),
         stop: ending.drain.clone(),
         budget: SharedBudget::of_cluster(&gate),

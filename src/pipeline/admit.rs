@@ -1,17 +1,31 @@
-//! The phase `admit`: the rate of the client, the budget of the cluster, and drain.
+//! The phase `admit`: the rate of the client, the budget of the cluster, drain, and memory.
 //!
 //! Limits count work. A message counts before it is parsed, so an invalid one counts too. It is refused only
 //! after it is read, because a message that ends work always passes.
+
+use std::sync::Arc;
+use std::time::Duration;
 
 use serde_json::json;
 
 use super::context::Inbound;
 use super::parse::Parsed;
-use super::{Pipeline, Rejected, bounds};
+use super::{Pipeline, Rejected, Reply, bounds};
 use crate::admission::{ClientRates, TooFast};
 use crate::auth::Client;
 use crate::mcp::refusal::Refusal;
-use crate::mcp::{Era, Message, Method, RpcError};
+use crate::mcp::{Era, MEMBERS_MAX, Message, Method, Request, RpcError, raw};
+
+/// Time before a client that sends too fast gets its refusal. It slows down clients that repeat at once.
+const TOO_FAST_DELAY: Duration = Duration::from_millis(100);
+/// Bytes that a request takes beside its text while it is served.
+const CALL_BYTES: usize = 2048;
+/// Tables of its params that a call keeps: its own, and those of a copy for the other era.
+const TABLES: usize = 3;
+/// Bytes of a table for each byte of the object's text, if its members are as short as can be.
+const TABLE_BYTES_PER_BYTE: usize = 12;
+/// The shortest text of the largest table.
+const TABLE_TEXT_BYTES: usize = 6 * MEMBERS_MAX;
 
 /// Whether a message that is not read yet is within the rate of its client.
 #[derive(Clone, Copy)]
@@ -27,6 +41,31 @@ pub(super) fn count(from: &Inbound<'_>) -> Admission {
 pub(super) fn too_fast(rates: Option<&ClientRates>, client: &Client, exceeded: TooFast) -> RpcError {
     rates.inspect(|rates| rates.refused(client));
     used_up(Refusal::TooFast, exceeded.key, exceeded.retry_after_ms)
+}
+
+/// Whether a rate or the cluster's budget is the reason for the error with this code.
+pub(super) fn is_used_up(code: Option<i64>) -> bool {
+    code.is_some_and(|code| code == Refusal::TooFast.code() || code == Refusal::ClusterBudget.code())
+}
+
+/// Returns such a refusal after a delay.
+pub(super) async fn delayed<T>(refusal: T) -> T {
+    tokio::time::sleep(TOO_FAST_DELAY).await;
+    refusal
+}
+
+/// Delays `reply` if it is such a refusal.
+pub(super) fn slowed(reply: Reply) -> Reply {
+    let is_delayed = matches!(&reply, Reply::Response(response) if is_used_up(response.error_code));
+    if is_delayed { Reply::Delayed(Box::pin(delayed(reply))) } else { reply }
+}
+
+/// The memory of a request whose message has `bytes` bytes, at most.
+fn held_bytes(request: &Request, bytes: usize) -> usize {
+    let capabilities = request.meta.client_capabilities.as_ref().map_or(0, |raw| raw.get().len());
+    let tables =
+        TABLES * request.params.table_bytes() + TABLE_BYTES_PER_BYTE * capabilities.min(TABLE_TEXT_BYTES);
+    bytes + tables + CALL_BYTES
 }
 
 fn used_up(refusal: Refusal, limit: &str, retry_after_ms: u64) -> RpcError {
@@ -86,6 +125,48 @@ impl Pipeline {
             Era::Modern => self.drain.came_while_draining(arrival) && !request.method.is_about_task(),
         };
         if is_new { Err(reject(Refusal::Draining.into())) } else { Ok(()) }
+    }
+
+    /// Charges a message of `bytes` bytes to its client, for as long as any part of the node holds it. A
+    /// response without room becomes an error, so that its call does not wait for ever.
+    ///
+    /// # Errors
+    /// The client has its share of the memory.
+    pub(super) fn charge(
+        &self,
+        parsed: &mut Parsed,
+        bytes: usize,
+        from: &Inbound<'_>,
+    ) -> Result<(), Rejected> {
+        let (budget, client) = (&self.memory.requests, from.context.client.key());
+        let full = || RpcError::from(Refusal::ClientMemoryFull);
+        match &mut parsed.message {
+            Message::Request(request) if request.method != Method::Ping => {
+                let bytes = held_bytes(request, bytes);
+                let charge = budget.reserve(client, bytes).or_else(|| {
+                    let resolved = from.snapshot.routes.clone().resolve(Era::Modern, Some(request));
+                    resolved.resumes(request).then(|| budget.reserve_awaited(client, bytes))?
+                });
+                request.meta.charge =
+                    Some(Arc::new(charge.ok_or_else(|| Rejected::of(&request.id, full()))?));
+            }
+            Message::Notification(notification) if notification.method != Method::Cancelled => {
+                notification.charge = Some(Arc::new(budget.reserve(client, bytes).ok_or_else(full)?));
+            }
+            Message::Response(response) => {
+                response.outcome = match (budget.reserve_awaited(client, bytes), response.outcome.clone()) {
+                    (Some(charge), Ok(result)) => Ok(result.charged(charge)),
+                    (Some(charge), Err(error)) => Err(error.charged(charge)),
+                    (None, _) => {
+                        self.recorder.refused(Refusal::ClientMemoryFull.name());
+                        Err(raw(&json!({ "code": full().code, "message": full().message })))
+                    }
+                };
+            }
+            // These are served at once.
+            Message::Request(_) | Message::Notification(_) => {}
+        }
+        Ok(())
     }
 
     /// Whether `message` cancels a call in flight or responds to an open server request. There is at most one

@@ -4,25 +4,30 @@
 //! support no newer revision.
 
 use std::sync::Arc;
+use std::sync::atomic::{AtomicUsize, Ordering};
 
 use bytes::Bytes;
-use futures_util::future::join_all;
+use futures_util::future::{BoxFuture, join_all};
 
+use super::admit::{delayed, is_used_up};
 use super::context::Inbound;
 use super::revision::{VersionHeader, detect_revision};
-use super::{Pipeline, Rejected, Reply, RequestContext};
-use crate::mcp::{Era, Message, Method, RpcError, parse_from_client, split_batch};
+use super::{Pipeline, Rejected, Reply, RequestContext, until_written};
+use crate::mcp::{Era, Id, Message, Method, RpcError, parse_from_client, split_batch};
 
 /// The last revision that has them.
 const LAST_REVISION: &str = "2025-03-26";
 
 /// Messages in one batch: each may be answered with a whole list.
 const MESSAGES_MAX: usize = 32;
+/// Part of `http.responses_bytes_max` that the responses of one batch may take: they are copied into one.
+const RESPONSES_PART: usize = 3;
 
 /// One message of a batch.
 pub(super) struct Member {
     frame: Bytes,
-    is_request: bool,
+    /// `None` unless it is a request.
+    id: Option<Id>,
 }
 
 impl Pipeline {
@@ -43,32 +48,64 @@ impl Pipeline {
         if !session.is_ok_and(|session| session.params().version.as_str() <= LAST_REVISION) {
             return Ok(None);
         }
-        let members = split_batch(frame.clone())?;
-        if members.is_empty() || members.len() > MESSAGES_MAX {
-            return Err(RpcError::invalid_request(format!("a batch has 1 to {MESSAGES_MAX} messages")).into());
-        }
+        let members = split(frame)?;
         let version = from.version()?;
         members.into_iter().map(|member| read_one(member, version)).collect::<Result<_, _>>().map(Some)
     }
 
     /// Serves `members` side by side and responds when all have ended, in their order.
-    pub(super) async fn run_batch(self: &Arc<Self>, members: Vec<Member>, from: &Inbound<'_>) -> Reply {
-        // All begin before the first result is awaited.
-        let replies = join_all(members.iter().map(|member| self.run(member.frame.clone(), from))).await;
-        let responses = join_all(replies.into_iter().zip(&members).map(|(reply, member)| async move {
-            match reply {
-                Reply::Events(events) => Some(events.result().await.body),
-                // A message that expects no response gets none, even if it is refused.
-                Reply::Response(outcome) | Reply::Opened(outcome, _) => {
-                    member.is_request.then_some(outcome.body)
-                }
-                Reply::List(parts) => Some(parts.concat().into()),
-                Reply::Nothing | Reply::Batch(_) | Reply::Cancelled(_) | Reply::Later(..) => None,
-            }
-        }));
-        let responses: Vec<Bytes> = responses.await.into_iter().flatten().collect();
+    pub(super) fn begin_batch(
+        self: &Arc<Self>,
+        members: Vec<Member>,
+        from: &Inbound<'_>,
+    ) -> BoxFuture<'static, Reply> {
+        let (pipeline, from) = (self.clone(), from.detached());
+        Box::pin(async move { pipeline.run_batch(members, &from.inbound()).await })
+    }
+
+    async fn run_batch(self: &Arc<Self>, members: Vec<Member>, from: &Inbound<'_>) -> Reply {
+        let bytes = &AtomicUsize::new(0);
+        let responses = members.into_iter().map(|Member { frame, id }| async move {
+            let response = match self.run(frame, from).await {
+                Reply::Events(events) => events.result().await.body,
+                Reply::Response(outcome) if is_used_up(outcome.error_code) => delayed(outcome.body).await,
+                Reply::Response(outcome) | Reply::Opened(outcome, _) => outcome.body,
+                Reply::List(parts) => parts.concat().into(),
+                _ => return None,
+            };
+            // A message that expects no response gets none, even if it is refused.
+            Some(self.keep(&id?, response, bytes, from))
+        });
+        let responses: Vec<Bytes> = join_all(responses).await.into_iter().flatten().collect();
         if responses.is_empty() { Reply::Nothing } else { Reply::Batch(responses) }
     }
+
+    /// Charges the `response` to `id` while it waits for the others, which have `bytes` together.
+    fn keep(&self, id: &Id, response: Bytes, bytes: &AtomicUsize, from: &Inbound<'_>) -> Bytes {
+        let budget = &self.memory.responses;
+        let (before, bytes_max) = (bytes.load(Ordering::Relaxed), budget.bytes_max() / RESPONSES_PART);
+        if before > 0 && before + response.len() > bytes_max {
+            let text = format!(
+                "the request has run, but the responses of its batch exceed {bytes_max} bytes \
+                 (http.responses_bytes_max); send it alone"
+            );
+            return Rejected::of(id, RpcError::internal(text)).outcome().body;
+        }
+        bytes.store(before + response.len(), Ordering::Relaxed);
+        match from.connection.admitted {
+            Some(admitted) => until_written(budget, from.context.client.key(), &admitted.activity, response),
+            None => response,
+        }
+    }
+}
+
+/// The messages of a batch.
+pub(super) fn split(frame: &Bytes) -> Result<Vec<Bytes>, RpcError> {
+    let members = split_batch(frame.clone(), MESSAGES_MAX)?;
+    if members.is_empty() || members.len() > MESSAGES_MAX {
+        return Err(RpcError::invalid_request(format!("a batch has 1 to {MESSAGES_MAX} messages")));
+    }
+    Ok(members)
 }
 
 fn read_one(frame: Bytes, version: VersionHeader<'_>) -> Result<Member, Rejected> {
@@ -79,6 +116,6 @@ fn read_one(frame: Bytes, version: VersionHeader<'_>) -> Result<Member, Rejected
             let text = format!("{} is not allowed in a batch of this revision", request.method);
             Err(Rejected::of(&request.id, RpcError::invalid_request(text)))
         }
-        _ => Ok(Member { frame, is_request: message.request_id().is_some() }),
+        _ => Ok(Member { frame, id: message.request_id().cloned() }),
     }
 }

@@ -2,7 +2,6 @@
 //!
 //! The call runs only while [`PendingCall::next`] is awaited. Dropping it cancels the request.
 
-use std::any::Any;
 use std::future::poll_fn;
 use std::pin::{Pin, pin};
 use std::task::Poll;
@@ -32,7 +31,6 @@ pub(super) struct PendingCall {
     log_level: Option<LogLevel>,
     outcome: Option<EncodedResponse>,
     record: Option<Record>,
-    _held: Option<Box<dyn Any + Send>>,
     _cancel: tokio_util::sync::DropGuard,
 }
 
@@ -44,15 +42,7 @@ impl PendingCall {
         log_level: Option<LogLevel>,
         cancelled: CancellationToken,
     ) -> PendingCall {
-        PendingCall {
-            work,
-            frames,
-            log_level,
-            outcome: None,
-            record: None,
-            _held: None,
-            _cancel: cancelled.drop_guard(),
-        }
+        PendingCall { work, frames, log_level, outcome: None, record: None, _cancel: cancelled.drop_guard() }
     }
 
     /// Ends `record` with the response of this call.
@@ -65,11 +55,6 @@ impl PendingCall {
             record.responded(outcome.error_code);
         }
         outcome
-    }
-
-    /// Keeps a value alive until the call ends.
-    pub(super) fn hold(&mut self, held: Box<dyn Any + Send>) {
-        self._held = Some(held);
     }
 
     /// The next message. Dropping the future loses nothing.

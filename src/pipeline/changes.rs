@@ -2,6 +2,7 @@
 //!
 //! Levels, not edges: versions are compared, and a message that still waits in a session is not queued again.
 
+use std::collections::HashSet;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -12,11 +13,13 @@ use super::subscription_guard::renew;
 use super::{Pipeline, capabilities};
 use crate::mcp::{Catalog, Era, Event, ListKind, Method, RawObject, encode_notification};
 use crate::session::Shortage;
+use crate::telemetry::metrics::Metric;
 use crate::util::clock;
 
 /// Interval of the search for idle sessions: a small part of the shortest idle timeout.
 const SWEEP_INTERVAL: Duration = Duration::from_secs(10);
-/// Interval at which rates forget the clients that have been quiet for long enough.
+/// Interval at which rates forget the clients that have been quiet for long enough, and at which the
+/// memory of clients is reported.
 const CLEAN_INTERVAL: Duration = Duration::from_secs(1);
 /// Shortest interval between attempts to free memory by ending sessions: perhaps none is idle, and each
 /// search costs time.
@@ -53,7 +56,7 @@ impl Versions {
 /// Starts the tasks; they end with the pipeline's stop.
 pub(super) fn follow(pipeline: &Arc<Pipeline>) {
     let stop = &pipeline.stop;
-    tokio::spawn(stop.clone().run_until_cancelled_owned(clean_rates(pipeline.clone())));
+    tokio::spawn(stop.clone().run_until_cancelled_owned(every_second(pipeline.clone())));
     tokio::spawn(stop.clone().run_until_cancelled_owned(lists(pipeline.clone())));
     tokio::spawn(stop.clone().run_until_cancelled_owned(updates(pipeline.clone())));
     tokio::spawn(stop.clone().run_until_cancelled_owned(sweeps(pipeline.clone())));
@@ -117,22 +120,39 @@ pub(super) fn notify_subscribers(pipeline: &Pipeline, uri: &str) {
     sessions.iter().for_each(|session| session.push_level(message.clone()));
 }
 
-/// Frees memory while sessions keep too many bytes together. What was delivered goes first, then sessions.
+/// Frees memory while sessions keep too many bytes together. What was delivered goes first. Then the client
+/// that uses most loses its unread notifications, its unread results, and its idle sessions last.
 async fn evict_while_low(pipeline: Arc<Pipeline>) {
+    let sessions = &pipeline.sessions;
     loop {
-        pipeline.sessions.short_of_bytes().await;
-        pipeline.sessions.drop_delivered();
-        while !pipeline.sessions.is_low() && pipeline.evict_session(Shortage::Bytes) {
+        sessions.short_of_bytes().await;
+        sessions.drop_delivered();
+        let mut shed = HashSet::new();
+        while let Some(client) = sessions.largest().filter(|_| !sessions.is_low()) {
+            if shed.insert(client) {
+                sessions.drop_unread(client);
+            } else if !pipeline.evict_session(Shortage::Bytes, None) {
+                break;
+            }
             tokio::task::yield_now().await;
         }
         tokio::time::sleep(EVICTION_INTERVAL).await;
     }
 }
 
-async fn clean_rates(pipeline: Arc<Pipeline>) {
+async fn every_second(pipeline: Arc<Pipeline>) {
     loop {
         tokio::time::sleep(CLEAN_INTERVAL).await;
         pipeline.snapshot().rates.iter().for_each(|rates| rates.clean());
+        let memory = &pipeline.memory;
+        let used = [
+            ("requests", memory.requests.used()),
+            ("responses", memory.responses.used()),
+            ("listeners", memory.listeners.used()),
+            ("sessions", pipeline.sessions.kept_bytes()),
+        ];
+        let used = used.map(|(budget, bytes)| (budget.to_owned(), bytes as u64));
+        pipeline.recorder.metrics().set_all(Metric::ClientMemory, used);
     }
 }
 

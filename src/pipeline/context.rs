@@ -85,6 +85,8 @@ pub struct Connection<'a> {
     pub admitted: Option<&'a Admitted>,
     /// Whether a modern call with this id runs on it, if its client cancels calls by a message.
     pub is_running: Option<&'a (dyn Fn(&Id) -> bool + Sync)>,
+    /// Listening streams that are open on it.
+    pub streams: usize,
 }
 
 /// What all phases of one message read.
@@ -96,7 +98,29 @@ pub(super) struct Inbound<'a> {
     pub(super) is_forwarded: bool,
 }
 
+/// An [`Inbound`] that borrows nothing.
+pub(super) struct Detached {
+    context: RequestContext,
+    admitted: Option<Admitted>,
+    streams: usize,
+    snapshot: Arc<Snapshot>,
+}
+
+impl Detached {
+    pub(super) fn inbound(&self) -> Inbound<'_> {
+        let connection =
+            Connection { admitted: self.admitted.as_ref(), is_running: None, streams: self.streams };
+        Inbound { context: &self.context, connection, snapshot: self.snapshot.clone(), is_forwarded: false }
+    }
+}
+
 impl Inbound<'_> {
+    /// A copy for work that goes on beside later messages of the connection.
+    pub(super) fn detached(&self) -> Detached {
+        let (context, admitted) = (self.context.clone(), self.connection.admitted.cloned());
+        Detached { context, admitted, streams: self.connection.streams, snapshot: self.snapshot.clone() }
+    }
+
     /// The slot of the connection.
     pub(super) fn slot(&self) -> Option<Arc<Slot>> {
         self.connection.admitted.map(|admitted| admitted.slot.clone())

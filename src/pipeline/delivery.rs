@@ -5,17 +5,17 @@
 //! response has become a stream it finishes without a reader; afterwards the session keeps its output for the
 //! client.
 
-use std::any::Any;
+use std::future::poll_fn;
 use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
 use futures_util::stream::{self, Stream};
-use tokio::sync::mpsc;
 use tokio_util::sync::CancellationToken;
+use tokio_util::task::AbortOnDropHandle;
 
 use super::listen::Listening;
-use super::{EncodedResponse, PendingCall, Pipeline, Rejected, RequestContext, StreamItem};
+use super::{EncodedResponse, OutputQueue, PendingCall, Pipeline, Rejected, RequestContext, StreamItem};
 use crate::mcp::{Id, Outbound, Request, RpcError, Version};
 use crate::session::{EventId, LoggedEvent, OWN_STREAM, Reader, Session};
 use crate::util::timer::Deadline;
@@ -25,8 +25,6 @@ const PRIMED_SINCE: &str = "2025-11-25";
 /// Time that a client waits before it reconnects a stream, in milliseconds. Longer than an election, because
 /// clients give up after two attempts.
 const SSE_RETRY_MS: u64 = 3_000;
-/// Events of a modern call that wait for a slow reader.
-const EVENTS_MAX: usize = 16;
 
 /// One event of a stream.
 #[derive(Debug)]
@@ -67,7 +65,10 @@ enum EventSource {
     Modern(PendingCall),
     /// A modern call in a task of its own, so that it continues, ends in time and frees its slot whether or
     /// not its client reads.
-    Running(mpsc::Receiver<StreamEvent>),
+    Running {
+        output: Arc<OutputQueue>,
+        _task: AbortOnDropHandle<()>,
+    },
     Legacy(Unbroken),
     Session(LogReader),
     Listen(Box<Listening>),
@@ -89,7 +90,7 @@ impl Drop for Unbroken {
         let stream = session.keep_response(self.request.id.clone(), self.request.fingerprint());
         self.session.spawn(async move {
             let response = LoggedEvent::Message(call.result().await.body);
-            session.write(stream, response, true).await;
+            session.write(stream, response, true);
         });
     }
 }
@@ -190,7 +191,7 @@ impl Events {
         match &mut self.source {
             EventSource::Modern(call) => Some(call),
             EventSource::Legacy(unbroken) => unbroken.call.as_mut(),
-            EventSource::Running(_)
+            EventSource::Running { .. }
             | EventSource::Session(_)
             | EventSource::Listen(_)
             | EventSource::Over => None,
@@ -219,18 +220,9 @@ impl Events {
         }
     }
 
-    /// Keeps a value alive until the call ends.
-    pub fn hold(&mut self, held: Box<dyn Any + Send>) {
-        if let Some(call) = self.call() {
-            call.hold(held);
-        } else if let EventSource::Listen(listening) = &mut self.source {
-            listening.held = Some(held);
-        }
-    }
-
     /// The result, if it comes soon and before all other messages. Otherwise all follow from
-    /// [`Events::next`], and a legacy client can resume them.
-    pub async fn soon(&mut self) -> Option<EncodedResponse> {
+    /// [`Events::next`], and a legacy client can resume them. Those of a modern call wait in `output`.
+    pub async fn soon(&mut self, output: impl FnOnce() -> Arc<OutputQueue>) -> Option<EncodedResponse> {
         let is_legacy = matches!(self.source, EventSource::Legacy(_));
         let mut quiet = Deadline::after(self.soon);
         let call = self.call()?;
@@ -249,7 +241,7 @@ impl Events {
                 () = &mut quiet => break None,
             }
         };
-        self.become_stream(first);
+        self.become_stream(first, output);
         None
     }
 
@@ -261,12 +253,12 @@ impl Events {
         self.source = EventSource::Over;
     }
 
-    fn become_stream(&mut self, first: Option<Outbound>) {
+    fn become_stream(&mut self, first: Option<Outbound>, output: impl FnOnce() -> Arc<OutputQueue>) {
         self.source = match std::mem::replace(&mut self.source, EventSource::Over) {
             EventSource::Modern(call) => {
-                let (events, receiver) = mpsc::channel(EVENTS_MAX);
-                tokio::spawn(run(call, first, events));
-                EventSource::Running(receiver)
+                let output = output();
+                let task = tokio::spawn(run(call, first, Ending(output.clone())));
+                EventSource::Running { output, _task: AbortOnDropHandle::new(task) }
             }
             EventSource::Legacy(mut unbroken) => {
                 let Some(call) = unbroken.call.take() else { return };
@@ -281,7 +273,16 @@ impl Events {
 
     /// Only the result, for a client without room for other messages. Server requests stay unanswered.
     pub async fn result(mut self) -> EncodedResponse {
-        let Some(call) = self.call() else { unreachable!("only a call has a result") };
+        let Some(call) = self.call() else {
+            // The stored response to a request that was sent before.
+            let mut last = Bytes::new();
+            while let Some(event) = self.next().await {
+                if let StreamEvent::Message { message, .. } = event {
+                    last = message;
+                }
+            }
+            return EncodedResponse::of(last);
+        };
         let outcome = call.result().await;
         self.finish();
         outcome
@@ -291,7 +292,9 @@ impl Events {
     pub async fn next(&mut self) -> Option<StreamEvent> {
         loop {
             let item = match &mut self.source {
-                EventSource::Running(events) => return events.recv().await,
+                EventSource::Running { output, .. } => {
+                    return poll_fn(|cx| output.poll_pop(cx)).await.map(StreamEvent::plain);
+                }
                 EventSource::Session(log) => return log.next().await,
                 EventSource::Listen(listening) => return listening.next().await.map(StreamEvent::plain),
                 _ => self.call()?.next().await,
@@ -315,20 +318,26 @@ fn spoken(item: StreamItem) -> Option<Bytes> {
     }
 }
 
-/// Forwards the output of a modern `call` until it or the stream ends.
-async fn run(mut call: PendingCall, first: Option<Outbound>, events: mpsc::Sender<StreamEvent>) {
-    if let Some(first) = first.and_then(|first| spoken(StreamItem::Message(first))) {
-        let _ = events.send(StreamEvent::plain(first)).await;
+/// Ends a queue, however the task of its call ends.
+struct Ending(Arc<OutputQueue>);
+
+impl Drop for Ending {
+    fn drop(&mut self) {
+        self.0.end();
     }
+}
+
+/// Moves the messages of a modern `call` to `output` until the call ends.
+async fn run(mut call: PendingCall, first: Option<Outbound>, output: Ending) {
+    let mut first = first.map(StreamItem::Message);
     loop {
-        let item = tokio::select! {
-            biased;
-            () = events.closed() => return,
-            item = call.next() => item,
+        let item = match first.take() {
+            Some(first) => first,
+            None => call.next().await,
         };
         let is_over = matches!(item, StreamItem::Done(_));
-        let Some(message) = spoken(item) else { continue };
-        if events.send(StreamEvent::plain(message)).await.is_err() || is_over {
+        spoken(item).into_iter().for_each(|message| output.0.push(message));
+        if is_over {
             return;
         }
     }
@@ -343,15 +352,15 @@ async fn record(mut call: PendingCall, mut first: Option<Outbound>, session: Arc
         };
         match step {
             StreamItem::Message(Outbound::Message(message)) => {
-                session.write(stream, LoggedEvent::Message(message), false).await
+                session.write(stream, LoggedEvent::Message(message), false);
             }
             StreamItem::Message(Outbound::CloseStream { retry_ms }) => {
                 if is_primed(session.params().version) {
-                    session.write(stream, LoggedEvent::CloseStream(retry_ms), false).await;
+                    session.write(stream, LoggedEvent::CloseStream(retry_ms), false);
                 }
             }
             StreamItem::Done(outcome) => {
-                return session.write(stream, LoggedEvent::Message(outcome.body), true).await;
+                return session.write(stream, LoggedEvent::Message(outcome.body), true);
             }
         }
     }

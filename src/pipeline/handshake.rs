@@ -3,6 +3,7 @@
 use std::sync::Arc;
 
 use super::{EncodedResponse, Pipeline, Rejected, Reply, RequestContext, bounds};
+use crate::auth::ClientKey;
 use crate::mcp::refusal::Refusal;
 use crate::mcp::{
     Catalog, ClientCapabilities, Era, LEGACY_LATEST, RawJson, RawObject, Request, RpcError, Version, raw,
@@ -47,7 +48,7 @@ impl Pipeline {
         Ok(Reply::Opened(outcome, session))
     }
 
-    /// Opens a session. If there is no room, the client with the most sessions loses an idle one.
+    /// Opens a session. If there is no room, the client with the most sessions loses one.
     fn open_session(&self, params: &SessionParams) -> Result<Arc<Session>, Refusal> {
         let now_ms = clock::monotonic_ms();
         let mut opened = self.sessions.open(params.clone(), now_ms);
@@ -57,7 +58,10 @@ impl Pipeline {
                 Err(Refusal::SessionBytesFull) => Shortage::Bytes,
                 _ => break,
             };
-            if !self.evict_session(shortage) {
+            let largest = self.sessions.largest().filter(|_| shortage == Shortage::Bytes);
+            if !largest.is_some_and(|largest| self.sessions.drop_unread(largest))
+                && !self.evict_session(shortage, Some(ClientKey::of(&params.principal, params.address)))
+            {
                 break;
             }
             opened = self.sessions.open(params.clone(), now_ms);
@@ -79,15 +83,16 @@ impl Pipeline {
         let capabilities = bounds::described(params, "capabilities", CAPABILITIES_BYTES_MAX)?;
         let client_info = bounds::described(params, "clientInfo", CLIENT_INFO_BYTES_MAX)?;
         let bytes = |raw: Option<&RawJson>| raw.map_or(0, |raw| raw.get().len());
+        let declared = match capabilities {
+            Some(capabilities) => ClientCapabilities::read(&capabilities.detached())?,
+            None => ClientCapabilities::default(),
+        };
         Ok(SessionParams {
-            described_bytes: bytes(capabilities) + bytes(client_info),
+            described_bytes: bytes(capabilities) + bytes(client_info) + declared.table_bytes(),
             address: from.client.address,
             principal: from.client.principal.clone(),
             version: version.unwrap_or(LEGACY_LATEST),
-            capabilities: Arc::new(match capabilities {
-                Some(capabilities) => ClientCapabilities::read(&capabilities.detached())?,
-                None => ClientCapabilities::default(),
-            }),
+            capabilities: Arc::new(declared),
             client_info: client_info.map(RawJson::detached),
         })
     }

@@ -29,6 +29,10 @@ impl Pipeline {
         if let Some(span) = &request.meta.span {
             span.set("mcp.protocol.version", session.params().version.as_str());
         }
+        // It needs no place among the requests in flight.
+        if *method == Method::Ping {
+            return Ok(Reply::Response(EncodedResponse::result(&request.id, &RawObject::new().to_raw())));
+        }
         if let Routing::List(kind) = method.routing()
             && capabilities::offered(permitted.catalog(), Era::Legacy, method)
         {
@@ -97,9 +101,6 @@ impl Pipeline {
     ) -> Result<RawJson, RpcError> {
         let empty = || RawObject::new().to_raw();
         let method = &request.method;
-        if *method == Method::Ping {
-            return Ok(empty());
-        }
         if !capabilities::offered(permitted.catalog(), Era::Legacy, method) {
             return Err(RpcError::method_not_found(Era::Legacy, method));
         }
@@ -118,10 +119,8 @@ impl Pipeline {
                 Ok(empty())
             }
             (Method::ResourcesSubscribe, Some(uri)) => {
-                if !self.sessions.has_room() && !self.evict_session(Shortage::Bytes) {
-                    self.recorder.refused(Refusal::SessionBytesFull.name());
-                    return Err(RpcError::from(Refusal::SessionBytesFull));
-                }
+                self.room_for_subscription(session)
+                    .inspect_err(|refusal| self.recorder.refused(refusal.name()))?;
                 // Check our own limit first, so that the upstream gets no subscription that must be undone.
                 let Some(is_new) = self.sessions.subscribe(session, &uri) else {
                     return Err(RpcError::invalid_params("this session has too many subscriptions"));
@@ -140,6 +139,16 @@ impl Pipeline {
             }
             _ => self.serve_in_time(permitted, request, caller, responder).await,
         }
+    }
+
+    /// Subscriptions cannot be evicted from a session that is in use, so one client may use half the memory.
+    fn room_for_subscription(&self, session: &Session) -> Result<(), Refusal> {
+        if session.has_half_of_memory() {
+            return Err(Refusal::SubscriptionsFull);
+        }
+        let has_room =
+            self.sessions.has_room() || self.evict_session(Shortage::Bytes, Some(session.client()));
+        has_room.then_some(()).ok_or(Refusal::SessionBytesFull)
     }
 }
 

@@ -5,18 +5,19 @@
 //! notification. If a provider accepts a subscription only after the acknowledgement, the client is notified
 //! that the resource may have changed.
 
-use std::any::Any;
 use std::collections::{HashMap, HashSet, VecDeque};
+use std::future::poll_fn;
 use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
 use futures_util::future::OptionFuture;
 use tokio::sync::broadcast::error::RecvError;
-use tokio::sync::{OwnedSemaphorePermit, broadcast, watch};
+use tokio::sync::{broadcast, watch};
 
 use super::authorize::Permitted;
 use super::changes::Versions;
+use super::context::Inbound;
 use super::dispatch::lost;
 use super::subscription_guard::SubscriptionGuard;
 use super::{Pipeline, bounds, capabilities};
@@ -26,10 +27,14 @@ use crate::mcp::{
     Caller, Catalog, Era, Event, Id, ListKind, Method, RawJson, RawObject, Request, RpcError, TaskName,
     encode_modern_result, encode_notification, raw,
 };
+use crate::memory::{Charge, Eviction};
+use crate::session::subscription_bytes;
 use crate::util::timer::Deadline;
 
-/// Open `subscriptions/listen` streams on a node: as many as sessions, which they stand for.
-pub const LISTENERS_MAX: usize = 100_000;
+/// Bytes that a stream takes.
+const STREAM_BYTES: usize = 2_048;
+/// Further bytes of one that names resources or tasks: a task, and its receiver of events.
+const NAMED_BYTES: usize = 8_192;
 /// Most resources and tasks of one stream.
 const NAMES_MAX: usize = 1_000;
 const SUBSCRIPTION_ID: &str = "io.modelcontextprotocol/subscriptionId";
@@ -61,10 +66,8 @@ pub(super) struct Listening {
     named: Option<Box<NamedChanges>>,
     /// Notifications about the last change that are not sent yet.
     unsent: VecDeque<(Method, RawObject)>,
-    /// Counts the memory of a long request as long as the stream lasts.
-    pub(super) held: Option<Box<dyn Any + Send>>,
-    /// `None` after the last message.
-    permit: Option<OwnedSemaphorePermit>,
+    /// Its memory, and the signal that ends it if another client needs that. `None` after the last message.
+    charge: Option<(Charge, Arc<Eviction>)>,
 }
 
 /// The resources and tasks for which a client listens.
@@ -88,23 +91,28 @@ enum NamedChange {
     Event(Event),
 }
 
-/// Reads the filter and takes a slot for a listener.
+/// Reads the filter and charges the stream to its client.
 ///
 /// # Errors
-/// -32602 for a malformed filter; the refusal if there are too many listeners.
+/// -32602 for a malformed filter; a refusal if the connection or the client has its share of streams.
 pub(super) fn open(
     pipeline: &Arc<Pipeline>,
     permitted: &Permitted,
     request: &Request,
     caller: Caller,
-    slot: Option<Arc<Slot>>,
+    from: &Inbound<'_>,
 ) -> Result<Listening, RpcError> {
+    if from.connection.streams >= pipeline.config.limits.requests_in_flight as usize {
+        return Err(Refusal::RequestsFull.into());
+    }
     let catalog = pipeline.router.catalog(Era::Modern);
     let Filter { lists, uris, tasks } = read(request, permitted.catalog())?;
     let own = |id: String| Some((permitted.routes().task(&caller, &id)?, id));
     let tasks: HashMap<_, _> = tasks.into_iter().filter_map(own).collect();
-    let permit = pipeline.listeners.clone().try_acquire_owned();
-    let permit = Some(permit.map_err(|_| RpcError::from(Refusal::ListenersFull))?);
+    let (bytes, eviction) =
+        (cost(request, &caller, uris.iter().chain(tasks.values())), Arc::<Eviction>::default());
+    let charge = pipeline.memory.listeners.try_lend(caller.key(), bytes, Arc::downgrade(&eviction) as _);
+    let charge = Some((charge.ok_or(Refusal::ListenersFull)?, eviction));
     let named = (!uris.is_empty() || !tasks.is_empty()).then(|| {
         let (caller, events) = (caller.detached(), pipeline.router.events());
         Box::new(NamedChanges { caller, uris, tasks, events, subscription: None, subscribing: None })
@@ -113,19 +121,26 @@ pub(super) fn open(
     let mut listening = Listening {
         pipeline: pipeline.clone(),
         id,
-        slot,
+        slot: from.slot(),
         lists,
         catalog,
         seen: None,
         named,
         unsent,
-        held: None,
-        permit,
+        charge,
     };
     if !listening.named.as_mut().is_some_and(|named| named.subscribe(pipeline)) {
         listening.acknowledge();
     }
     Ok(listening)
+}
+
+/// Bytes that the node holds for a stream with these `names`. It keeps its caller only if there are any.
+fn cost<'a>(request: &Request, caller: &Caller, names: impl Iterator<Item = &'a String>) -> usize {
+    let described = [&request.meta.client_capabilities, &caller.client_info].into_iter().flatten();
+    let described = described.map(|raw| raw.get().len()).sum::<usize>() + caller.capabilities.table_bytes();
+    let names: usize = names.map(|name| 2 * subscription_bytes(name)).sum();
+    STREAM_BYTES + request.id.as_json().len() + if names > 0 { NAMED_BYTES + described + names } else { 0 }
 }
 
 /// The part of the requested filter that the catalog offers.
@@ -143,13 +158,17 @@ fn read(request: &Request, catalog: &Catalog) -> Result<Filter, RpcError> {
         }
     }
     let names = |member: &str| {
-        let names = wanted.read::<Vec<String>>(member).map_err(|error| bad(format!(".{member}: {error}")))?;
-        let names = names.unwrap_or_default();
+        let not_texts = || bad(format!(".{member} is not a list of strings"));
+        let names = wanted.present(member).map_or(Some(Vec::new()), |names| names.elements(NAMES_MAX));
+        let names = names.ok_or_else(not_texts)?;
         if names.len() > NAMES_MAX {
             return Err(bad(format!(".{member} has more than {NAMES_MAX} entries")));
         }
-        names.iter().try_for_each(|name| bounds::check_name(member, name))?;
-        Ok(names.into_iter().collect::<HashSet<_>>())
+        let names = names.iter().map(|name| {
+            let name = name.text().ok_or_else(not_texts)?;
+            bounds::check_name(member, &name).map(|()| name.into_owned())
+        });
+        names.collect::<Result<HashSet<_>, _>>()
     };
     let (uris, tasks) = (names("resourceSubscriptions")?, names("taskIds")?);
     if capabilities::has_flag(catalog, "resources", "subscribe") {
@@ -159,14 +178,15 @@ fn read(request: &Request, catalog: &Catalog) -> Result<Filter, RpcError> {
 }
 
 impl Listening {
-    /// The next message. The last one is the result, when the node drains or may not keep the connection.
+    /// The next message. The last one is the result, when the node drains, may not keep the connection,
+    /// or evicts the stream.
     /// Dropping the future loses nothing.
     pub(super) async fn next(&mut self) -> Option<Bytes> {
         loop {
             if let Some((method, params)) = self.unsent.pop_front() {
                 return Some(encode_notification(&method, Some(&self.tagged(params))));
             }
-            self.permit.as_ref()?;
+            let eviction = &self.charge.as_ref()?.1;
             self.unsent.shrink_to_fit();
             let named = OptionFuture::from(self.named.as_mut().map(|named| Box::pin(named.next())));
             tokio::select! {
@@ -176,10 +196,11 @@ impl Listening {
                 },
                 Some(change) = named => self.note(change),
                 () = self.pipeline.stop.cancelled() => break,
+                () = poll_fn(|cx| eviction.poll(cx)) => break,
                 () = lost(self.slot.as_deref()) => break,
             }
         }
-        (self.permit, self.named) = (None, None);
+        (self.charge, self.named) = (None, None);
         Some(encode_modern_result(&self.id, &self.tagged(RawObject::new()), &self.pipeline.server_info))
     }
 

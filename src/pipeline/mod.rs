@@ -23,7 +23,9 @@ mod listen;
 mod lists;
 mod locate;
 mod modern;
+mod output;
 mod parse;
+mod peek;
 mod record;
 mod resolve;
 mod response;
@@ -35,13 +37,12 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use futures_util::future::BoxFuture;
-use tokio::sync::Semaphore;
 use tokio_util::sync::CancellationToken;
 
 pub use context::{Connection, RequestContext, Transport};
 pub use delivery::{Events, StreamEvent};
 pub use forward::{ForwardedRequest, ForwardedResponse};
-pub use listen::LISTENERS_MAX;
+pub use output::{OutputQueue, until_written};
 pub use response::{EncodedResponse, Rejected};
 pub use snapshot::{Snapshot, Snapshots};
 
@@ -54,9 +55,10 @@ use record::Record;
 
 use crate::admission::drain::DrainState;
 use crate::admission::{CurrentRates, SharedBudget};
-use crate::auth::Client;
+use crate::auth::{Client, ClientKey};
 use crate::config::ServiceConfig;
-use crate::mcp::{Id, Message, Method, RawJson};
+use crate::mcp::{Id, RawJson};
+use crate::memory::ClientMemory;
 use crate::monitor::Recorder;
 use crate::relay::Relay;
 use crate::router::{Router, Routes};
@@ -78,8 +80,6 @@ pub struct PipelineOptions {
     pub node_id: u64,
     /// Sections of the configuration that bound requests and sessions.
     pub config: Arc<ServiceConfig>,
-    /// Open `subscriptions/listen` streams; [`LISTENERS_MAX`] but in tests.
-    pub listeners_max: usize,
     /// Whether new clients are admitted.
     pub drain: DrainState,
     /// Cancelled to drain: listening streams end with a result, own tasks stop.
@@ -103,7 +103,7 @@ pub struct Pipeline {
     drain: DrainState,
     stop: CancellationToken,
     sessions: Sessions,
-    listeners: Arc<Semaphore>,
+    memory: ClientMemory,
     snapshots: Snapshots,
     budget: SharedBudget,
     traces: Traces,
@@ -126,9 +126,11 @@ pub enum Reply {
     Events(Events),
     /// No response, and the call with this id is to be dropped, see [`Events::id`].
     Cancelled(Id),
-    /// The request with this id waits for upstreams to start. Never on Streamable HTTP, where it delays no
-    /// other.
-    Later(Id, BoxFuture<'static, Reply>),
+    /// A batch, or the request with this id, which waits for upstreams to start. Never on Streamable HTTP,
+    /// where it delays no other message.
+    Later(Option<Id>, BoxFuture<'static, Reply>),
+    /// A refusal for a rate, which is sent after a delay. Never on Streamable HTTP either.
+    Delayed(BoxFuture<'static, Reply>),
 }
 
 impl Pipeline {
@@ -138,7 +140,7 @@ impl Pipeline {
         let pipeline = Arc::new(Pipeline {
             node_id: options.node_id,
             sessions: Sessions::new(options.node_id, options.config.clone()),
-            listeners: Arc::new(Semaphore::new(options.listeners_max)),
+            memory: ClientMemory::new(&options.config),
             snapshots: options.snapshots,
             router: options.router,
             recorder: options.recorder,
@@ -163,11 +165,19 @@ impl Pipeline {
         connection: Connection<'_>,
     ) -> Reply {
         let from = Inbound { context, connection, snapshot: self.snapshot(), is_forwarded: false };
-        match self.read_batch(&frame, context) {
+        let reply = match self.read_batch(&frame, context) {
             Ok(None) if let Some(later) = self.defer(&frame, &from) => later,
             Ok(None) => self.run(frame, &from).await,
-            Ok(Some(members)) => Box::pin(self.run_batch(members, &from)).await,
-            Err(rejected) => Reply::Response(Box::pin(self.refuse(&context.client, rejected)).await),
+            Ok(Some(members)) => {
+                drop(frame);
+                let batch = self.begin_batch(members, &from);
+                if context.has_headers() { batch.await } else { Reply::Later(None, batch) }
+            }
+            Err(rejected) => Reply::Response(self.refused(&context.client, rejected)),
+        };
+        match admit::slowed(reply) {
+            Reply::Delayed(refusal) if context.has_headers() => refusal.await,
+            reply => reply,
         }
     }
 
@@ -176,10 +186,12 @@ impl Pipeline {
         let mut record = Record::begin(&self.recorder, from.is_forwarded);
         let outcome = async {
             let admission = admit::count(from);
+            let bytes = frame.len();
             let mut parsed = parse(frame, from.context)
                 .map_err(|invalid| admission.of_invalid(invalid, from.rates(), &from.context.client))?;
             record.parsed(&mut parsed, from.context, &self.traces);
             self.admit(admission, &parsed, from)?;
+            self.charge(&mut parsed, bytes, from)?;
             let session = match self.locate(&parsed, from)? {
                 Location::Here(session) => session,
                 Location::Remote(node) => return self.forward(node, parsed, from),
@@ -190,16 +202,26 @@ impl Pipeline {
             self.dispatch(parsed, session, permitted, from)
         }
         .await;
-        record.end(outcome).await
+        record.end(outcome)
     }
 
     /// The response to a message of `client` that cannot enter the phases. It counts as an invalid message.
     pub async fn refuse(&self, client: &Client, rejected: Rejected) -> EncodedResponse {
+        let response = self.refused(client, rejected);
+        if admit::is_used_up(response.error_code) { admit::delayed(response).await } else { response }
+    }
+
+    /// The same on a connection that stays open, which does not wait for the delay of a refusal.
+    #[must_use]
+    pub fn refuse_on_connection(&self, client: &Client, rejected: Rejected) -> Reply {
+        admit::slowed(Reply::Response(self.refused(client, rejected)))
+    }
+
+    fn refused(&self, client: &Client, rejected: Rejected) -> EncodedResponse {
         let snapshot = self.snapshot();
         let rates = snapshot.rates.as_deref();
         let rejected = Admission::count(rates, client).of_invalid(rejected, rates, client);
-        drop(snapshot);
-        Record::begin(&self.recorder, false).refused(rejected).await
+        Record::begin(&self.recorder, false).refused(rejected)
     }
 
     fn snapshot(&self) -> Arc<Snapshot> {
@@ -235,6 +257,12 @@ impl Pipeline {
         &self.sessions
     }
 
+    /// The memory that this node holds for clients outside of sessions.
+    #[must_use]
+    pub fn memory(&self) -> &ClientMemory {
+        &self.memory
+    }
+
     /// Ends `session` for everyone.
     fn end(&self, session: &Arc<Session>) {
         if self.sessions.end(session) {
@@ -243,26 +271,14 @@ impl Pipeline {
         }
     }
 
-    /// Ends the session that is first in line; false if there is none.
-    fn evict_session(&self, shortage: Shortage) -> bool {
-        let idle = self.sessions.next_to_evict(shortage, clock::monotonic_ms());
+    /// Ends the session that is first in line, for a new one of `client` if given; false if there is none.
+    fn evict_session(&self, shortage: Shortage, client: Option<ClientKey>) -> bool {
+        let idle = self.sessions.next_to_evict(shortage, client, clock::monotonic_ms());
         idle.inspect(|session| {
             self.recorder.session_evicted();
             self.end(session);
         })
         .is_some()
-    }
-
-    /// Whether a running call may wait for this message: the response to a server request, a cancellation, or
-    /// a request about a task.
-    #[must_use]
-    pub fn is_awaited(message: &Bytes) -> bool {
-        match crate::mcp::parse(message.clone()) {
-            Ok(Message::Response(_)) => true,
-            Ok(Message::Notification(notification)) => notification.method == Method::Cancelled,
-            Ok(Message::Request(request)) => request.method.is_about_task(),
-            Err(_) => false,
-        }
     }
 
     /// Cancelled when this node drains.

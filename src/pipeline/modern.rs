@@ -45,7 +45,7 @@ impl Pipeline {
         }
         let id = (!from.context.has_headers()).then(|| request.id.clone());
         if *method == Method::Listen {
-            let listening = listen::open(self, &permitted, &request, caller, from.slot()).map_err(refuse)?;
+            let listening = listen::open(self, &permitted, &request, caller, from).map_err(refuse)?;
             return Ok(Reply::Events(Events::from(listening).named(id)));
         }
         let cancelled = CancellationToken::new();

@@ -3,7 +3,6 @@
 //! Names and attributes of spans follow the OpenTelemetry conventions for MCP.
 
 use std::sync::Arc;
-use std::time::Duration;
 
 use smol_str::ToSmolStr as _;
 use tracing::Span as LogSpan;
@@ -17,9 +16,6 @@ use crate::monitor::Recorder;
 use crate::router::Resolved;
 use crate::telemetry::{OpenSpan, TraceHeaders, Traces};
 use crate::util::clock;
-
-/// Time before a client that sends too fast gets its refusal. It slows down clients that repeat at once.
-const TOO_FAST_DELAY: Duration = Duration::from_millis(100);
 
 /// What is known of one message until it ends. Dropping it records a request that its client gave up.
 pub(super) struct Record {
@@ -75,7 +71,7 @@ impl Record {
     }
 
     /// Records the `outcome` of the phases, or lets a call do that when it ends. Returns the reply.
-    pub(super) async fn end(self, outcome: Result<Reply, Rejected>) -> Reply {
+    pub(super) fn end(self, outcome: Result<Reply, Rejected>) -> Reply {
         match outcome {
             Ok(Reply::Events(mut events)) => {
                 match events.call() {
@@ -92,11 +88,15 @@ impl Record {
                 reply
             }
             // Notifications and responses have no response, so above a limit they are dropped.
-            Err(rejected) if self.is_valid && self.method.is_none() && is_used_up(&rejected) => {
+            Err(rejected)
+                if self.is_valid
+                    && self.method.is_none()
+                    && Refusal::by_code(rejected.error.code).is_some() =>
+            {
                 self.recorder.as_ref().inspect(|recorder| recorder.refused(rejected.reason()));
                 Reply::Nothing
             }
-            Err(rejected) => Reply::Response(Box::pin(self.refused(rejected)).await),
+            Err(rejected) => Reply::Response(self.refused(rejected)),
         }
     }
 
@@ -111,7 +111,7 @@ impl Record {
     }
 
     /// Records a message that is not served, and returns its response.
-    pub(super) async fn refused(mut self, mut rejected: Rejected) -> EncodedResponse {
+    pub(super) fn refused(mut self, mut rejected: Rejected) -> EncodedResponse {
         // In a session, clients close their connection after any other status than 200. 404 means that the
         // session does not exist.
         if self.is_in_session && rejected.error.status != 404 {
@@ -119,9 +119,6 @@ impl Record {
         }
         self.recorder.take().inspect(|recorder| recorder.refused(rejected.reason()));
         self.span.take().inspect(|span| span.fail(rejected.error.code.to_string()));
-        if is_used_up(&rejected) {
-            tokio::time::sleep(TOO_FAST_DELAY).await;
-        }
         rejected.outcome()
     }
 
@@ -136,11 +133,6 @@ impl Drop for Record {
             recorder.took(method, self.micros());
         }
     }
-}
-
-/// Whether a rate or the budget is the reason.
-fn is_used_up(rejected: &Rejected) -> bool {
-    [Refusal::TooFast, Refusal::ClusterBudget].iter().any(|limit| rejected.error.code == limit.code())
 }
 
 /// Begins the span of `request` if it is sampled.

@@ -6,7 +6,7 @@ use bytes::Bytes;
 
 use super::context::Inbound;
 use super::parse::{Parsed, parse};
-use super::{Connection, Pipeline, Rejected, Reply, headers};
+use super::{Pipeline, Rejected, Reply, headers};
 use crate::mcp::{Era, Method, Request};
 use crate::router::{Resolved, Routes};
 
@@ -53,14 +53,8 @@ impl Pipeline {
         if !routes.must_wait(parsed.era(), request) {
             return None;
         }
-        let (pipeline, frame, snapshot) = (self.clone(), frame.clone(), from.snapshot.clone());
-        let (context, admitted) = (from.context.clone(), from.connection.admitted.cloned());
-        let reply = Box::pin(async move {
-            let connection = Connection { admitted: admitted.as_ref(), is_running: None };
-            pipeline
-                .run(frame, &Inbound { context: &context, connection, snapshot, is_forwarded: false })
-                .await
-        });
-        Some(Reply::Later(request.id.clone(), reply))
+        let (pipeline, frame, from) = (self.clone(), frame.clone(), from.detached());
+        let reply = Box::pin(async move { pipeline.run(frame, &from.inbound()).await });
+        Some(Reply::Later(Some(request.id.clone()), reply))
     }
 }

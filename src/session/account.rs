@@ -12,6 +12,8 @@ use crate::auth::ClientKey;
 const HIGH: (usize, usize) = (15, 16);
 /// Down to this part.
 const LOW: (usize, usize) = (14, 16);
+/// Part of the budget from which a client is a cause of a shortage.
+const LARGE: (usize, usize) = (1, 4);
 
 /// Bytes kept by all sessions of the node.
 #[derive(Debug)]
@@ -92,10 +94,15 @@ impl Account {
         self.budget.used.fetch_sub(bytes, Ordering::Relaxed);
     }
 
-    /// Whether the sessions of the node use more than the limit; they then drop events that they can do
-    /// without.
+    /// Whether its client uses at least half of the budget.
+    pub(super) fn has_half(&self) -> bool {
+        self.holder.bytes() >= self.budget.max / 2
+    }
+
+    /// Whether the sessions of the node use more than the limit, and this client a large part of it. Its
+    /// sessions then drop events at once. Those of other clients keep theirs.
     pub(super) fn is_spent(&self) -> bool {
-        !self.budget.has_room(0)
+        !self.budget.has_room(0) && self.holder.bytes() >= part(self.budget.max, LARGE)
     }
 }
 

@@ -1,5 +1,6 @@
 //! The sessions of each client, in the order in which they are ended if sessions or memory run out:
-//! the client with the highest use loses its session that has been idle longest, never the new client.
+//! the client with the highest use loses its session that has been idle longest, never the new client. If none
+//! is idle, a session that only has an open stream gives way to a client that uses less than half as much.
 
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::sync::Arc;
@@ -75,15 +76,39 @@ impl Holders {
         }
     }
 
-    /// The session that has to go; `None` if the client that holds most has none that is idle.
-    pub(super) fn next_to_evict(&mut self, shortage: Shortage, now_ms: u64) -> Option<Arc<Session>> {
-        let client = match shortage {
-            Shortage::Sessions => self.by_count.last()?.1,
-            Shortage::Bytes => {
-                let bytes = |holder: &SessionsOfClient| holder.kept.bytes();
-                *self.by_client.iter().max_by_key(|(_, holder)| bytes(holder))?.0
-            }
-        };
+    /// The client that uses most of what is short.
+    pub(super) fn largest(&self, shortage: Shortage) -> Option<ClientKey> {
+        match shortage {
+            Shortage::Sessions => Some(self.by_count.last()?.1),
+            Shortage::Bytes => Some(*self.by_client.iter().max_by_key(|(_, holder)| holder.kept.bytes())?.0),
+        }
+    }
+
+    /// The sessions of `client`.
+    pub(super) fn of(&self, client: ClientKey) -> impl Iterator<Item = &Arc<Session>> {
+        self.by_client.get(&client).into_iter().flat_map(|holder| holder.queue.values())
+    }
+
+    /// The session that has to go, for one of `newcomer` if given. Never one with a running request.
+    pub(super) fn next_to_evict(
+        &mut self,
+        shortage: Shortage,
+        newcomer: Option<ClientKey>,
+        now_ms: u64,
+    ) -> Option<Arc<Session>> {
+        let largest = self.largest(shortage)?;
+        self.idle_longest(largest, now_ms).or_else(|| {
+            let used = |client| match (self.by_client.get(&client), shortage) {
+                (None, _) => 0,
+                (Some(holder), Shortage::Sessions) => holder.queue.len(),
+                (Some(holder), Shortage::Bytes) => holder.kept.bytes(),
+            };
+            newcomer.filter(|newcomer| 2 * (used(*newcomer) + 1) <= used(largest))?;
+            self.of(largest).find(|session| !session.is_serving()).cloned()
+        })
+    }
+
+    fn idle_longest(&mut self, client: ClientKey, now_ms: u64) -> Option<Arc<Session>> {
         let holder = self.by_client.get_mut(&client)?;
         for _ in 0..LOOKED_AT_MAX {
             let (key, session) = holder.queue.pop_first()?;
@@ -126,7 +151,7 @@ mod tests {
     }
 
     fn goes(sessions: &Sessions, shortage: Shortage, now_ms: u64) -> Option<Arc<str>> {
-        sessions.next_to_evict(shortage, now_ms).map(|session| session.id().clone())
+        sessions.next_to_evict(shortage, None, now_ms).map(|session| session.id().clone())
     }
 
     #[test]
@@ -147,7 +172,7 @@ mod tests {
     }
 
     #[test]
-    fn sessions_with_streams_are_never_ended() {
+    fn sessions_with_streams_are_ended_only_for_a_client_that_has_far_fewer() {
         let sessions = sessions(config::Session { per_node_max: 2, ..config::Session::default() });
         let first = open(&sessions, "127.0.0.2", 0, 9).unwrap();
         let mut readers = vec![first.read(None).unwrap()];
@@ -155,7 +180,13 @@ mod tests {
         assert_eq!(goes(&sessions, Shortage::Sessions, 9).as_ref(), Some(second.id()), "in one millisecond");
         readers.push(second.read(None).unwrap());
         assert_eq!(goes(&sessions, Shortage::Sessions, 9), None);
-        drop(readers);
+        let goes_for = |last| {
+            sessions.next_to_evict(Shortage::Sessions, Some(ClientKey::Address([127, 0, 0, last].into())), 9)
+        };
+        assert!(goes_for(2).is_none() && goes_for(1).is_some());
+        let running = [&first, &second].map(|session| session.begin(&crate::mcp::Id::from_number(1)).ok());
+        assert!(goes_for(1).is_none(), "no running call is lost");
+        drop((readers, running));
         assert!(goes(&sessions, Shortage::Sessions, 9).is_some());
     }
 
@@ -178,7 +209,7 @@ mod tests {
         assert_eq!(sessions.subscribe(&session, "test://x"), Some(true));
         assert_eq!(sessions.subscribe(&session, "test://x"), Some(false));
         let subscribed = sessions.kept_bytes();
-        assert_eq!(subscribed, 1_000 + "test://x".len() + 256);
+        assert_eq!(subscribed, 1_000 + crate::session::subscription_bytes("test://x"));
         assert_eq!(sessions.subscribe(&session, "test://y"), Some(true));
         sessions.unsubscribe(&session, "test://y");
         sessions.unsubscribe(&session, "test://y");

@@ -6,7 +6,12 @@ use std::str::FromStr;
 
 use bytes::Bytes;
 
-use crate::mcp::{Id, RpcError, encode_error};
+use crate::mcp::{Id, RpcError, encode_error, is_notification};
+
+/// Bytes after which a reader takes no further event at once: what it has taken is no longer charged.
+const TAKEN_BYTES: usize = 4_096;
+/// A result up to this size is no larger than the error that would replace it.
+const SMALL_RESULT_BYTES: usize = 2_048;
 
 /// An event's id on the wire, `<stream>-<number>`: unique in its session, and it names its stream.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -64,8 +69,6 @@ pub(super) struct StreamLog {
     /// The last event that a reader took.
     delivered: u64,
     bytes: usize,
-    /// Bytes of the events that were not read yet.
-    waiting_bytes: usize,
     /// The stream has ended.
     pub(super) finished: bool,
     /// The request whose result ends it.
@@ -98,7 +101,6 @@ impl StreamLog {
         let size = kept.size();
         self.events.push_back((self.last, kept));
         self.bytes += size;
-        self.waiting_bytes += size;
         size
     }
 
@@ -108,11 +110,6 @@ impl StreamLog {
         waiting.into_iter().any(|(_, kept)| matches!(kept, LoggedEvent::Message(other) if other == message))
     }
 
-    /// Bytes of the unread events.
-    pub(super) fn waiting_bytes(&self) -> usize {
-        self.waiting_bytes
-    }
-
     /// Makes `reader` the current reader: from the event after `after` if given, otherwise from where the
     /// last reader stopped. Returns the number of the last event that the reader already has.
     pub(super) fn attach(&mut self, reader: u64, after: Option<u64>) -> u64 {
@@ -120,23 +117,25 @@ impl StreamLog {
             self.delivered = after.min(self.last);
         }
         self.events.retain(|(_, kept)| !matches!(kept, LoggedEvent::CloseStream(_)));
-        let waiting = self.events.iter().filter(|(number, _)| *number > self.delivered);
-        self.waiting_bytes = waiting.map(|(_, kept)| kept.size()).sum();
         self.reader = reader;
         self.attached = true;
         self.unread_since_ms = None;
         self.delivered
     }
 
-    /// Moves the events that `reader` has not read yet into `into`.
+    /// Moves the next events that `reader` has not read yet into `into`.
     pub(super) fn take(&mut self, reader: u64, into: &mut VecDeque<(u64, LoggedEvent)>) -> After {
         if self.reader != reader || !self.attached {
             return After::Ended;
         }
         let from = self.events.partition_point(|(number, _)| *number <= self.delivered);
-        for (number, kept) in self.events.iter().skip(from) {
+        let mut taken = 0;
+        for (number, kept) in self.events.range(from..) {
+            if taken >= TAKEN_BYTES {
+                return After::Open;
+            }
             self.delivered = *number;
-            self.waiting_bytes -= kept.size();
+            taken += kept.size();
             into.push_back((*number, kept.clone()));
             if matches!(kept, LoggedEvent::CloseStream(_)) {
                 self.attached = false;
@@ -157,9 +156,6 @@ impl StreamLog {
         let (number, kept) = self.events.pop_front()?;
         let size = kept.size();
         self.bytes -= size;
-        if number > self.delivered {
-            self.waiting_bytes -= size;
-        }
         self.is_result_dropped |= self.finished && number == self.last;
         Some(size)
     }
@@ -169,9 +165,25 @@ impl StreamLog {
     pub(super) fn response_for_dropped(&mut self, after: u64) -> Option<LoggedEvent> {
         let request = self.request.as_ref().filter(|_| self.is_result_dropped && after < self.last)?;
         self.is_result_dropped = false;
-        let text = "the result of this request is no longer kept, because it is too large or too old \
-                    (session.replay_bytes_max, session.bytes_max)";
-        Some(LoggedEvent::Message(encode_error(request, &RpcError::internal(text))))
+        Some(not_kept(request))
+    }
+
+    /// Drops all notifications; returns their size.
+    pub(super) fn drop_notifications(&mut self) -> usize {
+        let before = self.bytes;
+        self.events.retain(|(_, kept)| !matches!(kept, LoggedEvent::Message(it) if is_notification(it)));
+        self.events.shrink_to_fit();
+        self.bytes = self.events.iter().map(|(_, kept)| kept.size()).sum();
+        before - self.bytes
+    }
+
+    /// Replaces a large result by an error that says so; returns the bytes that this frees.
+    pub(super) fn drop_result(&mut self) -> Option<usize> {
+        let request = self.request.as_ref().filter(|_| self.finished)?;
+        let (_, result) = self.events.back_mut().filter(|(_, result)| result.size() > SMALL_RESULT_BYTES)?;
+        let freed = std::mem::replace(result, not_kept(request)).size() - result.size();
+        self.bytes -= freed;
+        Some(freed)
     }
 
     /// Drops the oldest event but never the last of a finished stream, which is the result.
@@ -188,6 +200,13 @@ impl StreamLog {
     pub(super) fn bytes(&self) -> usize {
         self.bytes
     }
+}
+
+/// The response to `request` in place of its result.
+fn not_kept(request: &Id) -> LoggedEvent {
+    let text = "the request has run, but its result is no longer kept, because it is too large or too old \
+                (session.bytes_max)";
+    LoggedEvent::Message(encode_error(request, &RpcError::internal(text)))
 }
 
 #[cfg(test)]
@@ -243,20 +262,15 @@ mod tests {
     #[test]
     fn bytes_are_counted_through_every_turn() {
         let mut log = StreamLog::default();
-        let counts = |log: &StreamLog| (log.bytes(), log.waiting_bytes());
         log.attach(1, None);
         for text in ["a", "bb", "ccc"] {
             log.push(message(text));
         }
-        assert_eq!(counts(&log), (6, 6));
         taken(&mut log, 1);
-        assert_eq!(counts(&log), (6, 0));
+        assert_eq!(log.bytes(), 6);
         log.attach(2, Some(1));
-        assert_eq!(counts(&log), (6, 5));
-        assert_eq!((log.drop_delivered(), counts(&log)), (Some(1), (5, 5)));
-        assert_eq!((log.drop_oldest(), counts(&log)), (Some(2), (3, 3)));
-        taken(&mut log, 2);
-        assert_eq!(counts(&log), (3, 0));
+        assert_eq!((log.drop_delivered(), log.drop_delivered(), log.bytes()), (Some(1), None, 5));
+        assert_eq!((log.drop_oldest(), log.bytes()), (Some(2), 3));
     }
 
     #[test]

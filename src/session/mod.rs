@@ -20,6 +20,6 @@ pub use id::{ID_LENGTH_MAX, mint};
 pub use level::passes;
 pub use log::{EventId, LoggedEvent};
 pub use reader::{Reader, StreamGone};
-pub use session::{NotBegun, RunningRequest, Session, SessionParams};
+pub use session::{NotBegun, RunningRequest, Session, SessionParams, subscription_bytes};
 pub use streams::OWN as OWN_STREAM;
 pub use table::Sessions;

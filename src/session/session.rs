@@ -1,6 +1,6 @@
 //! One session: its client, subscriptions, running requests and streams.
 //!
-//! Only writing to a stream with a slow reader waits. A lock is never held across a wait.
+//! Nothing here waits for the client.
 
 use std::collections::{BTreeMap, HashMap, VecDeque};
 use std::future::Future;
@@ -27,7 +27,9 @@ use crate::mcp::{ClientCapabilities, Held, Id, LogLevel, RawJson, ServerRequests
 /// Most subscriptions of one session: enough for a person or an agent, and too few to fill the node's index.
 const SUBSCRIPTIONS_MAX: usize = 1_000;
 /// Bytes that one subscription takes beside its URI: entries in the session, the table and the upstream.
-const SUBSCRIPTION_BYTES: usize = 256;
+const SUBSCRIPTION_BYTES: usize = 768;
+/// Copies of its URI: in the table, at the upstream, and in the request that lists all URIs there.
+const URI_COPIES: usize = 3;
 /// A session whose client sent nothing after `initialize` ends after this time, in milliseconds: many clients
 /// only check the server.
 const UNUSED_MS: u64 = 60_000;
@@ -92,8 +94,10 @@ impl State {
     }
 }
 
-fn subscription_bytes(uri: &str) -> usize {
-    uri.len() + SUBSCRIPTION_BYTES
+/// Bytes that the node holds for one subscription to `uri`.
+#[must_use]
+pub fn subscription_bytes(uri: &str) -> usize {
+    URI_COPIES * uri.len() + SUBSCRIPTION_BYTES
 }
 
 impl Session {
@@ -240,22 +244,31 @@ impl Session {
         Ok(Reader::new(self.clone(), stream, number, start))
     }
 
-    /// Appends to a request's stream; waits while its reader is slow. `last`: the stream ends with it.
-    pub async fn write(&self, stream: u64, kept: LoggedEvent, last: bool) {
-        loop {
-            let changed = self.changed.notified();
-            tokio::pin!(changed);
-            changed.as_mut().enable();
-            {
-                let mut state = self.state.lock();
-                if last || state.streams.has_room(stream) {
-                    state.streams.push(stream, kept, last);
-                    break;
-                }
-            }
-            changed.await;
-        }
+    /// Appends to a request's stream. `last`: the stream ends with it.
+    pub fn write(&self, stream: u64, kept: LoggedEvent, last: bool) {
+        self.state.lock().streams.push(stream, kept, last);
         self.changed.notify_waiters();
+    }
+
+    /// Drops the stored notifications; false if there are none.
+    pub(super) fn drop_notifications(&self) -> bool {
+        self.state.lock().streams.drop_notifications()
+    }
+
+    /// Replaces the oldest large result by an error; false if there is none.
+    pub(super) fn drop_result(&self) -> bool {
+        self.state.lock().streams.drop_result()
+    }
+
+    /// Whether the sessions of its client use half of `session.bytes_max`.
+    #[must_use]
+    pub fn has_half_of_memory(&self) -> bool {
+        self.account.has_half()
+    }
+
+    /// Whether a request runs in it.
+    pub(super) fn is_serving(&self) -> bool {
+        !self.state.lock().running.is_empty()
     }
 
     /// Frees the memory of all messages that a reader has taken.
@@ -320,12 +333,7 @@ impl Session {
         if self.ended.is_cancelled() {
             return After::Ended;
         }
-        let after = state.streams.take(stream, reader, into);
-        drop(state);
-        if !into.is_empty() {
-            self.changed.notify_waiters();
-        }
-        after
+        state.streams.take(stream, reader, into)
     }
 
     pub(super) fn detach(&self, stream: u64, reader: u64) {

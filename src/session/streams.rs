@@ -1,7 +1,7 @@
 //! All streams of one session, within the bytes that the session and the node may keep.
 //!
-//! Messages that a reader has already received are dropped first; then unread ones, oldest first; results
-//! last, and only if the node is out of memory.
+//! Messages that a reader has already received are dropped first, then those of streams without a reader,
+//! oldest first. Only if the node is out of memory, notifications for a slow reader follow, and results last.
 
 use std::collections::VecDeque;
 
@@ -100,6 +100,7 @@ impl Streams {
             && log.reader == reader
         {
             log.attached = false;
+            self.fit();
         }
     }
 
@@ -138,12 +139,6 @@ impl Streams {
         self.push(OWN, LoggedEvent::Message(message), false);
     }
 
-    /// Whether a writer to `stream` may continue; false while there is a slow reader.
-    pub(super) fn has_room(&self, stream: u64) -> bool {
-        let log = self.logs.iter().find(|log| log.stream == stream);
-        log.is_none_or(|log| !log.attached || log.waiting_bytes() < self.bytes_max.max(1))
-    }
-
     /// Whether anyone reads.
     pub(super) fn is_read(&self) -> bool {
         self.logs.iter().any(|log| log.attached)
@@ -171,6 +166,18 @@ impl Streams {
         }
     }
 
+    /// Drops all notifications; false if there are none.
+    pub(super) fn drop_notifications(&mut self) -> bool {
+        let size = self.logs.iter_mut().map(StreamLog::drop_notifications).sum();
+        self.free(size);
+        size > 0
+    }
+
+    /// Replaces the oldest large result by an error; false if there is none.
+    pub(super) fn drop_result(&mut self) -> bool {
+        self.logs.iter_mut().find_map(StreamLog::drop_result).inspect(|size| self.free(*size)).is_some()
+    }
+
     /// Forgets everything.
     pub(super) fn clear(&mut self) {
         self.logs.clear();
@@ -187,7 +194,7 @@ impl Streams {
             match dropped {
                 Some(size) => self.free(size),
                 None if self.account.is_spent() => {
-                    if !self.forget_oldest_finished() {
+                    if !(self.drop_notifications() || self.drop_result() || self.forget_oldest_finished()) {
                         return;
                     }
                 }
@@ -301,6 +308,23 @@ mod tests {
         streams.push(stream, message(50), true);
         assert_eq!(budget.used(), 0);
         assert_eq!(streams.attach(stream, Some(0)), None);
+    }
+
+    #[test]
+    fn a_slow_reader_loses_notifications_first_and_then_gets_an_error_for_its_result() {
+        let (mut streams, budget) = streams(100, 20_000);
+        let log =
+            crate::mcp::encode_notification("notifications/message", Some(&crate::mcp::raw(&vec![0; 4_000])));
+        let (first, second) = (streams.open(Id::from_number(7)).0, streams.open(Id::from_number(8)).0);
+        streams.push(first, LoggedEvent::Message(log), false);
+        streams.push(first, message(10_000), true);
+        assert!(budget.used() > 18_000, "all is kept while there is memory");
+        streams.push(second, message(9_000), false);
+        assert_eq!(budget.used(), 19_000);
+        streams.push(second, message(9_000), true);
+        let (reader, mut taken) = (streams.attach(first, None).unwrap().0, VecDeque::new());
+        streams.take(first, reader, &mut taken);
+        assert!(format!("{taken:?}").contains("no longer kept"), "{taken:?}");
     }
 
     #[test]

@@ -94,10 +94,36 @@ impl Sessions {
     }
 
     /// The session to end if slots or memory run out: of the client with the highest use, the one that has
-    /// been idle longest. `None` if no session of that client is idle.
+    /// been idle longest. One that only has an open stream can go for a session of `newcomer`.
     #[must_use]
-    pub fn next_to_evict(&self, shortage: Shortage, now_ms: u64) -> Option<Arc<Session>> {
-        self.counts.lock().holders.next_to_evict(shortage, now_ms)
+    pub fn next_to_evict(
+        &self,
+        shortage: Shortage,
+        newcomer: Option<ClientKey>,
+        now_ms: u64,
+    ) -> Option<Arc<Session>> {
+        self.counts.lock().holders.next_to_evict(shortage, newcomer, now_ms)
+    }
+
+    /// The client whose sessions use most memory.
+    #[must_use]
+    pub fn largest(&self) -> Option<ClientKey> {
+        self.counts.lock().holders.largest(Shortage::Bytes)
+    }
+
+    /// Drops unread notifications of `client`, and then its unread results, until enough is free. False if it
+    /// has none.
+    pub fn drop_unread(&self, client: ClientKey) -> bool {
+        let sessions: Vec<_> = self.counts.lock().holders.of(client).cloned().collect();
+        let mut is_dropped = false;
+        for drop_some in [Session::drop_notifications, Session::drop_result] {
+            for session in &sessions {
+                while !self.is_low() && drop_some(session) {
+                    is_dropped = true;
+                }
+            }
+        }
+        is_dropped
     }
 
     /// Whether sessions may keep more bytes than they do.
@@ -348,7 +374,7 @@ mod tests {
         assert_eq!(sessions.subscribe(&session, "test://x"), Some(true));
         session.push(bytes::Bytes::from_static(b"kept"));
         let running = session.begin(&Id::from_number(1)).ok().unwrap();
-        assert_eq!(sessions.kept_bytes(), 4 + "test://x".len() + 256);
+        assert_eq!(sessions.kept_bytes(), 4 + crate::session::subscription_bytes("test://x"));
         sessions.end(&session);
         assert!(running.cancelled().is_cancelled());
         assert_eq!(sessions.kept_bytes(), 0);
@@ -395,20 +421,13 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_writer_waits_for_a_slow_reader_but_not_for_one_that_left() {
-        let config = ServiceConfig { replay_bytes_max: 4, ..ServiceConfig::default() };
-        let sessions = Sessions::new(1, Arc::new(config));
+    async fn a_client_keeps_its_unread_result_while_another_one_fills_the_memory() {
+        let sessions = sessions(config::Session { bytes_max: 100_000, ..config::Session::default() });
+        let _full = sessions.open(SessionParams { described_bytes: 99_000, ..params("b") }, 0).unwrap();
         let session = sessions.open(params("a"), 0).unwrap();
-        let mut reader = session.open_stream(Id::from_number(7));
-        let stream = reader.stream();
-        let message = || LoggedEvent::Message("12345".into());
-        session.write(stream, message(), false).await;
-        let mut second = std::pin::pin!(session.write(stream, message(), false));
-        assert!(futures_util::poll!(second.as_mut()).is_pending());
-        assert!(reader.next().await.is_some());
-        second.await;
-        drop(reader);
-        session.write(stream, message(), false).await;
-        session.write(stream, message(), true).await;
+        let (mut reader, result) = (session.open_stream(Id::from_number(7)), vec![b'x'; 5_000]);
+        session.write(reader.stream(), LoggedEvent::Message(result.clone().into()), true);
+        assert!(!sessions.drop_unread(sessions.largest().unwrap()));
+        assert_eq!(reader.next().await.unwrap().1, LoggedEvent::Message(result.into()));
     }
 }

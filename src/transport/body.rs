@@ -1,21 +1,20 @@
 //! Reads the body of a request within bytes and time, its own and the node's.
 
 use std::future::poll_fn;
+use std::pin::Pin;
 use std::task::Poll;
 use std::time::Duration;
 
 use axum::body::Body;
-use bytes::{BufMut as _, Bytes, BytesMut};
+use bytes::{Bytes, BytesMut};
 use http::{HeaderMap, header};
 use http_body::Body as _;
 use http_body_util::BodyExt;
 
 use super::HttpService;
-use super::body_budget::{BodyBudget, ChargedBody};
 use super::connection_info::ConnectionInfo;
-use crate::auth::ClientKey;
+use super::partial::{Abandoned, Partial};
 use crate::mcp::RpcError;
-use crate::util::timer::Deadline;
 
 /// Bytes beyond the limit that are read and dropped, so that the refusal arrives: a client that is still
 /// writing when the connection closes often sees only the closed connection.
@@ -23,117 +22,63 @@ const DROPPED_BYTES_MAX: usize = 16_777_216;
 /// Time for that.
 const DROPPED_TIME: Duration = Duration::from_secs(2);
 
-/// From this size on, a message that arrives in one piece is counted too.
-pub(super) const CHARGED_BYTES_MIN: usize = 16_384;
-
-/// A body that was read, and its charge: to be kept until the message is served.
-type Collected = (Bytes, Option<ChargedBody>);
-
-/// Limits for one body.
-#[derive(Clone, Copy)]
-struct BodyLimits<'a> {
-    /// The most that one message has.
-    bytes_max: usize,
-    /// Time limit for the whole body.
-    time_ms: u64,
-    /// Bytes of all bodies that arrive.
-    budget: &'a BodyBudget,
-    /// The client.
-    sender: ClientKey,
-}
+/// Largest body that waits for other connections before it is served, in bytes. It is not charged meanwhile.
+const SMALL_BYTES: usize = 4_096;
 
 /// Reads the message of a request to `service`, within its limits.
 ///
 /// # Errors
-/// Those of [`read`].
+/// -32600 with status 413 beyond the limit, 408 after the time limit or if memory ran out, 400 if the body is
+/// incomplete.
 pub(super) async fn message(
     service: &HttpService,
     info: &ConnectionInfo,
     headers: &HeaderMap,
     body: Body,
-) -> Result<Collected, RpcError> {
+) -> Result<Bytes, RpcError> {
     let http = &service.config.http;
-    let limits = BodyLimits {
-        bytes_max: http.body_bytes_max,
-        time_ms: http.first_message_timeout_ms,
-        budget: &service.bodies,
-        sender: info.client.key(),
-    };
-    read(headers, body, limits).await
+    let time = ("http.first_message_timeout_ms", http.first_message_timeout_ms);
+    let partial = Partial::new(&service.pipeline.memory().requests, info.client.key(), time);
+    read(headers, body, http.body_bytes_max, partial).await
 }
 
-/// Reads all of `body`.
-///
-/// # Errors
-/// -32600 with status 413 beyond the limit, 408 after the time limit or if memory ran out, 400 if the body is
-/// incomplete.
-async fn read(headers: &HeaderMap, mut body: Body, limits: BodyLimits<'_>) -> Result<Collected, RpcError> {
-    let BodyLimits { bytes_max, time_ms, .. } = limits;
+async fn read(
+    headers: &HeaderMap,
+    mut body: Body,
+    bytes_max: usize,
+    mut partial: Partial<'_>,
+) -> Result<Bytes, RpcError> {
     if let Some(bytes) = announced(headers).filter(|bytes| *bytes > bytes_max as u64) {
         // A client that waits for `100 Continue`, or announces far too much, is refused at once.
         let is_waiting = headers.contains_key(header::EXPECT);
         if !is_waiting && bytes <= DROPPED_BYTES_MAX as u64 {
             Box::pin(drop_rest(body)).await;
         }
-        return Err(too_large(bytes_max));
+        return Err(Abandoned::TooLarge(bytes_max).into());
     }
-    let read = tokio::select! {
-        biased;
-        read = collect(&mut body, limits) => read,
-        () = Deadline::after(Duration::from_millis(time_ms)) => {
-            let text = format!("the message did not arrive within {time_ms} ms");
-            return Err(RpcError::invalid_request(text).with_status(408));
-        }
-    };
-    match read {
-        Ok(read) => Ok(read),
-        Err(Stopped::TooLarge) => {
-            Box::pin(drop_rest(body)).await;
-            Err(too_large(bytes_max))
-        }
-        Err(Stopped::BrokeOff) => Err(RpcError::invalid_request("the message is incomplete")),
-        Err(Stopped::Evicted) => Err(evicted(limits.budget)),
-    }
-}
-
-/// Why a body was not read to its end.
-enum Stopped {
-    TooLarge,
-    BrokeOff,
-    Evicted,
-}
-
-/// One small frame, the usual case, is neither copied nor charged.
-async fn collect(body: &mut Body, limits: BodyLimits<'_>) -> Result<Collected, Stopped> {
-    let Some(first) = next_part(body).await? else { return Ok((Bytes::new(), None)) };
-    if first.len() > limits.bytes_max {
-        return Err(Stopped::TooLarge);
-    }
-    if body.is_end_stream() && first.len() < CHARGED_BYTES_MIN {
-        read_others_first().await;
-        return Ok((first, None));
-    }
-    let charged = limits.budget.begin(limits.sender);
-    charged.charge(first.len());
-    if body.is_end_stream() {
-        return if charged.arrived() { Ok((first, Some(charged))) } else { Err(Stopped::Evicted) };
-    }
-    let mut parts = BytesMut::with_capacity(2 * first.len());
-    parts.put(first);
+    let mut parts = BytesMut::new();
     loop {
-        let part = tokio::select! {
-            biased;
-            () = charged.give_up().cancelled() => return Err(Stopped::Evicted),
-            part = next_part(body) => part?,
-        };
-        let Some(part) = part else {
-            let arrived = charged.arrived();
-            return if arrived { Ok((parts.freeze(), Some(charged))) } else { Err(Stopped::Evicted) };
-        };
-        if parts.len() + part.len() > limits.bytes_max {
-            return Err(Stopped::TooLarge);
+        let next = poll_fn(|cx| match Pin::new(&mut body).poll_frame(cx) {
+            Poll::Ready(frame) => Poll::Ready(Ok(frame)),
+            Poll::Pending => {
+                let head: usize = headers.iter().map(|(name, value)| name.as_str().len() + value.len()).sum();
+                partial.poll_rest(cx, head + parts.len()).map(Err)
+            }
+        });
+        let Some(frame) = next.await? else { return Ok(parts.freeze()) };
+        let frame = frame.map_err(|_| RpcError::invalid_request("the message is incomplete"))?;
+        // Trailers are ignored.
+        let Ok(part) = frame.into_data() else { continue };
+        if parts.len() + part.len() > bytes_max {
+            drop((parts, part, partial));
+            Box::pin(drop_rest(body)).await;
+            return Err(Abandoned::TooLarge(bytes_max).into());
         }
-        charged.charge(part.len());
+        // One small frame, the usual case, is not copied.
+        if parts.is_empty() && body.is_end_stream() && part.len() <= SMALL_BYTES {
+            read_others_first().await;
+            return Ok(part);
+        }
         parts.extend_from_slice(&part);
     }
 }
@@ -154,17 +99,6 @@ async fn read_others_first() {
     .await;
 }
 
-/// The next bytes of `body`; `None` at its end. Dropping the future loses nothing.
-async fn next_part(body: &mut Body) -> Result<Option<Bytes>, Stopped> {
-    while let Some(frame) = body.frame().await {
-        // Trailers are ignored.
-        if let Ok(part) = frame.map_err(|_| Stopped::BrokeOff)?.into_data() {
-            return Ok(Some(part));
-        }
-    }
-    Ok(None)
-}
-
 /// Reads and drops the rest, within limits of bytes and time.
 async fn drop_rest(mut body: Body) {
     let mut dropped = 0;
@@ -183,26 +117,13 @@ fn announced(headers: &HeaderMap) -> Option<u64> {
     headers.get(header::CONTENT_LENGTH)?.to_str().ok()?.parse().ok()
 }
 
-/// The error of a message whose memory was needed.
-pub(super) fn evicted(budget: &BodyBudget) -> RpcError {
-    let text = format!(
-        "messages in progress use {} bytes of this node's memory, and your address uses the most \
-         (http.bodies_bytes_max); try again soon",
-        budget.bytes_max()
-    );
-    RpcError::invalid_request(text).with_status(408)
-}
-
-/// The error of a message that is too long.
-pub(super) fn too_large(bytes_max: usize) -> RpcError {
-    RpcError::invalid_request(format!("a message has at most {bytes_max} bytes")).with_status(413)
-}
-
 #[cfg(test)]
 mod tests {
     use futures_util::stream;
 
     use super::*;
+    use crate::auth::ClientKey;
+    use crate::memory::MemoryBudget;
 
     fn in_parts(parts: &[usize]) -> Body {
         let parts: Vec<_> =
@@ -211,10 +132,8 @@ mod tests {
     }
 
     async fn read_within(headers: &HeaderMap, body: Body, time_ms: u64) -> Result<Bytes, RpcError> {
-        let budget = BodyBudget::new(15);
-        let sender = ClientKey::Address([127, 0, 0, 1].into());
-        let limits = BodyLimits { bytes_max: 10, time_ms, budget: &budget, sender };
-        read(headers, body, limits).await.map(|(bytes, _)| bytes)
+        let (budget, sender) = (MemoryBudget::new("key", 15), ClientKey::Address([127, 0, 0, 1].into()));
+        read(headers, body, 10, Partial::new(&budget, sender, ("key", time_ms))).await
     }
 
     async fn status(parts: &[usize]) -> Result<usize, u16> {
@@ -254,15 +173,14 @@ mod tests {
 
     #[tokio::test]
     async fn a_body_is_refused_when_all_together_use_too_much_memory() {
-        let budget = BodyBudget::new(15);
+        let budget = MemoryBudget::new("key", 15_000);
         let reading = |last: u8| {
-            let begun = stream::iter([Ok::<_, std::io::Error>(Bytes::from_static(b"12345678"))]);
+            let begun = stream::iter([Ok::<_, std::io::Error>(Bytes::from(vec![0; 8_000]))]);
             let body = Body::from_stream(futures_util::StreamExt::chain(begun, stream::pending()));
             let budget = budget.clone();
             let sender = ClientKey::Address([127, 0, 0, last].into());
             async move {
-                let limits = BodyLimits { bytes_max: 10, time_ms: 60_000, budget: &budget, sender };
-                read(&HeaderMap::new(), body, limits).await
+                read(&HeaderMap::new(), body, 10_000, Partial::new(&budget, sender, ("key", 60_000))).await
             }
         };
         let first = tokio::spawn(reading(2));

@@ -1,9 +1,10 @@
 //! A conversation on a connection that stays open: messages come in one after the other, and responses go out
-//! as they are ready. The transports add the framing.
+//! as they are ready. The transports add the framing, see [`Link`].
 //!
-//! Modern requests run side by side. A legacy session belongs to the connection and ends with it.
+//! Reading, the calls and writing never wait for each other. A limit delays or refuses requests only; all
+//! other messages are served at once. A legacy session belongs to the connection and ends with it.
 
-use std::collections::HashMap;
+use std::collections::{HashMap, VecDeque};
 use std::future::poll_fn;
 use std::io;
 use std::pin::Pin;
@@ -11,17 +12,33 @@ use std::sync::Arc;
 use std::task::{Context, Poll};
 
 use bytes::Bytes;
-use futures_util::stream::{self, AbortHandle, SelectAll, Stream, StreamExt as _};
+use futures_util::FutureExt as _;
+use futures_util::future::BoxFuture;
+use futures_util::stream::{self, AbortHandle, BoxStream, SelectAll, Stream, StreamExt as _};
 
-use super::body_budget::{BodyBudget, ChargedBody};
-use super::response_body::{self, HeldResponse};
+use super::link::{Link, Received};
 use super::{HttpService, response};
 use crate::auth::Client;
-use crate::mcp::Id;
+use crate::mcp::refusal::Refusal;
+use crate::mcp::{Id, one_line};
+use crate::memory::Charge;
 use crate::net::{self, Admitted, Serving, Socket};
-use crate::pipeline::{Connection, Events, Pipeline, Reply, RequestContext, StreamEvent, Transport};
+use crate::pipeline::{
+    Connection, Events, OutputQueue, Pipeline, Rejected, Reply, RequestContext, StreamEvent, Transport,
+    until_written,
+};
 
-/// Messages above this size are served one in each turn of a connection.
+/// Requests that may wait until others have ended. Further ones are refused.
+const WAITING_MAX: usize = 1_000;
+/// Bytes that a waiting request takes beside its text and its id.
+const WAITING_BYTES: usize = 256;
+/// Unread output above which new requests wait, in bytes.
+const BACKLOG_BYTES: usize = 1024 * 1024;
+/// Delayed refusals for a rate above which a client floods. Its next message is read when one is sent.
+const DELAYED_MAX: usize = 100;
+/// Messages that are written in one turn, before the connection is read again.
+const TURN_MESSAGES: usize = 32;
+/// A message above this size takes a turn of its own.
 const LARGE_BYTES: usize = 4096;
 
 /// One client's messages and their responses.
@@ -29,32 +46,61 @@ pub(super) struct Conversation {
     pipeline: Arc<Pipeline>,
     connection: Admitted,
     context: RequestContext,
-    /// Messages of the session itself. While it lasts the connection is in use.
-    own: Option<(Running<Bytes>, Serving)>,
-    /// Calls, and streams without an end; `None` before the first.
-    running: Option<SelectAll<Running<Output>>>,
-    calls: usize,
     calls_max: usize,
-    /// Calls and streams that the client may cancel, and whether it is a call.
-    cancellable: HashMap<Id, (AbortHandle, bool)>,
+    /// Messages of the session itself. While it lasts the connection is in use.
+    own: Option<(BoxStream<'static, Bytes>, Serving)>,
+    /// Calls, which are always polled; `None` without any.
+    calls: Option<SelectAll<BoxStream<'static, Output>>>,
+    /// Listening streams. They keep their changes themselves, so they are polled only when all is sent.
+    streams: Option<SelectAll<BoxStream<'static, Output>>>,
+    /// Running ones, by their [`Kind`].
+    counts: [usize; 3],
+    /// Calls and streams that the client may cancel.
+    cancellable: HashMap<Id, (AbortHandle, Kind)>,
+    waiting: VecDeque<Waiting>,
+    /// Messages that wait to be written; `None` without any.
+    output: Option<Arc<OutputQueue>>,
 }
 
-type Running<T> = Pin<Box<dyn Stream<Item = T> + Send>>;
+/// Something that runs on a connection.
+#[derive(Clone, Copy)]
+enum Kind {
+    Call,
+    Stream,
+    Refusal,
+}
 
-/// Output of a call or stream.
+/// Output of something that runs.
 enum Output {
     Message(Bytes),
     /// There is no more.
-    Ended {
-        id: Option<Id>,
-        is_call: bool,
-    },
+    Ended(Option<Id>, Kind),
 }
 
-/// A message that is served now, with the code of its error.
-pub(super) struct Served {
-    pub(super) message: Bytes,
-    pub(super) error_code: Option<i64>,
+/// A request that waits until it may run.
+struct Waiting {
+    id: Id,
+    frame: Bytes,
+    _charge: Charge,
+}
+
+/// Why [`Conversation::serve`] returns. All is sent by then.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Pause {
+    /// Nothing happens for now; calls may run.
+    Idle,
+    /// The client sends no more, and has all responses.
+    Ended,
+    /// The connection is to close, see [`net::Activity::leaves`].
+    Leaves(bool),
+}
+
+/// The next step of [`Conversation::serve`].
+enum Step {
+    Arrived(Bytes),
+    /// A request that has waited may run.
+    Released(Bytes),
+    Pause(Pause),
 }
 
 impl Conversation {
@@ -64,136 +110,309 @@ impl Conversation {
         transport: Transport,
         client: Client,
         connection: Admitted,
-    ) -> Conversation {
+    ) -> Box<Conversation> {
         let context =
             RequestContext { transport, client, session_id: None, takes_stream: true, headers: Vec::new() };
-        Conversation {
+        Box::new(Conversation {
             pipeline: service.pipeline.clone(),
             connection,
             context,
-            own: None,
-            running: None,
-            calls: 0,
             calls_max: service.config.limits.requests_in_flight as usize,
+            own: None,
+            calls: None,
+            streams: None,
+            counts: [0; 3],
             cancellable: HashMap::new(),
+            waiting: VecDeque::new(),
+            output: None,
+        })
+    }
+
+    /// Serves what arrives on `link` until there is nothing left to do for now. `leaves` resolves when the
+    /// connection is to close, and `closing` says whether it has.
+    ///
+    /// # Errors
+    /// Those of the link.
+    pub(super) async fn serve<L: Link>(
+        &mut self,
+        link: &mut L,
+        mut leaves: Pin<&mut impl Future<Output = bool>>,
+        mut closing: Option<Pause>,
+    ) -> Result<Pause, L::Error> {
+        loop {
+            let step = poll_fn(|cx| {
+                if closing.is_none()
+                    && let Poll::Ready(is_idle) = leaves.as_mut().poll(cx)
+                {
+                    closing = Some(Pause::Leaves(is_idle));
+                }
+                self.poll_step(cx, link, &mut closing)
+            });
+            let (frame, is_new) = match step.await? {
+                Step::Arrived(frame) => (frame, true),
+                Step::Released(frame) => (frame, false),
+                Step::Pause(pause) => return Ok(pause),
+            };
+            let is_large = frame.len() > LARGE_BYTES;
+            let frame = match closing {
+                Some(Pause::Leaves(_)) => self.refuse_new(frame),
+                _ if is_new => self.delay(frame),
+                _ => Some(frame),
+            };
+            if let Some(frame) = frame {
+                self.take(frame).await;
+            }
+            // Otherwise a client with many messages keeps the others waiting.
+            if is_large { tokio::task::yield_now().await } else { tokio::task::consume_budget().await }
         }
     }
 
-    /// Begins to serve a message; `charged` is kept until it has ended. Returns what can be answered at once.
-    pub(super) async fn take(&mut self, frame: Bytes, charged: Option<ChargedBody>) -> Option<Served> {
-        let serving = self.connection.activity.begin();
-        if frame.len() > LARGE_BYTES {
-            // Otherwise a client with many of them keeps the others waiting.
-            tokio::task::yield_now().await;
+    fn poll_step<L: Link>(
+        &mut self,
+        cx: &mut Context<'_>,
+        link: &mut L,
+        closing: &mut Option<Pause>,
+    ) -> Poll<Result<Step, L::Error>> {
+        let is_sent = self.poll_write(cx, link)?.is_ready();
+        if (!self.is_full() || matches!(closing, Some(Pause::Leaves(_))))
+            && let Some(waiting) = self.waiting.pop_front()
+        {
+            return Poll::Ready(Ok(Step::Released(waiting.frame)));
         }
-        let is_running = |id: &Id| self.cancellable.contains_key(id);
-        let connection = Connection { admitted: Some(&self.connection), is_running: Some(&is_running) };
-        let reply = self.pipeline.receive(frame, &self.context, connection).await;
-        let outcome = match reply {
-            Reply::Nothing => return None,
-            Reply::Response(outcome) => outcome,
-            Reply::Opened(outcome, session) => {
-                self.context.session_id = Some(session.id().to_string());
-                if let Ok(own) = self.pipeline.own_messages(&self.context) {
-                    self.own = Some((Box::pin(own), serving));
-                }
-                outcome
+        if self.count(Kind::Refusal) >= DELAYED_MAX {
+            return Poll::Pending;
+        }
+        match link.poll_receive(cx)? {
+            Poll::Ready(Received::Message(frame)) => return Poll::Ready(Ok(Step::Arrived(frame))),
+            Poll::Ready(Received::End(error)) => {
+                error.into_iter().for_each(|error| self.queue(error));
+                closing.get_or_insert(Pause::Ended);
+                return self.poll_step(cx, link, closing);
             }
-            Reply::List(parts) => return Some(Served { message: parts.concat().into(), error_code: None }),
-            Reply::Batch(responses) => {
-                return Some(Served { message: response::array(&responses), error_code: None });
-            }
-            Reply::Events(events) => {
-                let (id, is_call) = (events.id().cloned(), !events.is_endless());
-                self.run(id, is_call, messages_of(events, charged, serving));
-                return None;
-            }
-            Reply::Later(id, reply) => {
-                self.run(Some(id), true, stream::once(later(reply, charged, serving)).flatten());
-                return None;
-            }
-            Reply::Cancelled(id) => {
-                if let Some((running, is_call)) = self.cancellable.remove(&id) {
-                    running.abort();
-                    self.calls -= usize::from(is_call);
-                }
-                return None;
-            }
+            Poll::Pending => {}
+        }
+        let pause = match *closing {
+            Some(pause) => self.calls.is_none().then_some(pause),
+            None => link.is_idle().then_some(Pause::Idle),
         };
-        Some(Served { message: outcome.body, error_code: outcome.error_code })
-    }
-
-    /// Sends the `messages` of a call or stream, which the client can cancel by `id`.
-    fn run(&mut self, id: Option<Id>, is_call: bool, messages: impl Stream<Item = Bytes> + Send + 'static) {
-        let (ended, cancellable) = (Output::Ended { id: id.clone(), is_call }, id);
-        let all = messages.map(Output::Message).chain(stream::once(async { ended }));
-        self.calls += usize::from(is_call);
-        let running = self.running.get_or_insert_default();
-        match cancellable {
-            Some(id) => {
-                let (all, handle) = stream::abortable(all);
-                self.cancellable.insert(id, (handle, is_call));
-                running.push(Box::pin(all));
-            }
-            None => running.push(Box::pin(all)),
+        // Reading may have begun a write, such as a pong.
+        match pause.filter(|_| is_sent) {
+            Some(pause) => link.poll_sent(cx).map_ok(|()| Step::Pause(pause)),
+            None => Poll::Pending,
         }
     }
 
-    /// The next message for the client. Dropping the future loses nothing.
-    pub(super) async fn next(&mut self) -> Bytes {
-        poll_fn(|cx| self.poll_next(cx)).await
-    }
-
-    fn poll_next(&mut self, cx: &mut Context<'_>) -> Poll<Bytes> {
-        while let Some(running) = &mut self.running {
-            match running.poll_next_unpin(cx) {
-                Poll::Ready(Some(Output::Message(message))) => return Poll::Ready(message),
-                Poll::Ready(Some(Output::Ended { id, is_call })) => {
-                    self.calls -= usize::from(is_call);
-                    id.and_then(|id| self.cancellable.remove(&id));
+    /// Runs the calls, and writes as much as the client takes. Ready when all is sent.
+    fn poll_write<L: Link>(&mut self, cx: &mut Context<'_>, link: &mut L) -> Poll<Result<(), L::Error>> {
+        for _ in 0..TURN_MESSAGES {
+            let (fresh, is_sent) = (self.poll_calls(cx), link.poll_sent(cx)?.is_ready());
+            let next = match fresh {
+                Some(message) if is_sent && self.output.is_none() => Some(message),
+                Some(message) => {
+                    self.queue(message);
+                    if !is_sent {
+                        continue;
+                    }
+                    self.pop()
                 }
-                Poll::Ready(None) => self.running = None,
-                Poll::Pending => break,
-            }
+                None if is_sent => self.pop().or_else(|| self.poll_streams(cx)),
+                None => return Poll::Pending,
+            };
+            let Some(message) = next else { return Poll::Ready(Ok(())) };
+            let (budget, client) = (&self.pipeline.memory().responses, self.context.client.key());
+            link.start_send(until_written(budget, client, &self.connection.activity, one_line(message)));
         }
-        match self.own.as_mut().map(|(own, _)| own.poll_next_unpin(cx)) {
-            Some(Poll::Ready(Some(message))) => return Poll::Ready(message),
-            Some(Poll::Ready(None)) => self.own = None,
-            Some(Poll::Pending) | None => {}
-        }
+        cx.waker().wake_by_ref();
         Poll::Pending
     }
 
-    /// Whether the client has a session, a call or a stream, so that its state must be kept.
+    fn poll_calls(&mut self, cx: &mut Context<'_>) -> Option<Bytes> {
+        self.poll_running(cx, |conversation| &mut conversation.calls)
+    }
+
+    fn poll_streams(&mut self, cx: &mut Context<'_>) -> Option<Bytes> {
+        match self.own.as_mut().map(|(own, _)| own.poll_next_unpin(cx)) {
+            Some(Poll::Ready(Some(message))) => return Some(message),
+            Some(Poll::Ready(None)) => self.own = None,
+            Some(Poll::Pending) | None => {}
+        }
+        self.poll_running(cx, |conversation| &mut conversation.streams)
+    }
+
+    /// The next message of the calls or the streams, if there is one.
+    fn poll_running(
+        &mut self,
+        cx: &mut Context<'_>,
+        running: fn(&mut Conversation) -> &mut Option<SelectAll<BoxStream<'static, Output>>>,
+    ) -> Option<Bytes> {
+        loop {
+            match running(self).as_mut()?.poll_next_unpin(cx) {
+                Poll::Ready(Some(Output::Message(message))) => return Some(message),
+                Poll::Ready(Some(Output::Ended(id, kind))) => {
+                    self.counts[kind as usize] -= 1;
+                    id.and_then(|id| self.cancellable.remove(&id));
+                }
+                Poll::Ready(None) => *running(self) = None,
+                Poll::Pending => return None,
+            }
+        }
+    }
+
+    fn queue(&mut self, message: Bytes) {
+        let new = || self.pipeline.output(self.context.client.key(), Some(&self.connection));
+        self.output.get_or_insert_with(new).push(message);
+    }
+
+    fn pop(&mut self) -> Option<Bytes> {
+        let message = self.output.as_ref()?.pop();
+        self.output.take_if(|output| output.bytes() == 0);
+        message
+    }
+
+    fn count(&self, kind: Kind) -> usize {
+        self.counts[kind as usize]
+    }
+
+    /// Whether a new request must wait: the client has so many calls, or so much unread output.
+    fn is_full(&self) -> bool {
+        self.count(Kind::Call) >= self.calls_max
+            || self.output.as_ref().is_some_and(|it| it.bytes() > BACKLOG_BYTES)
+    }
+
+    /// Lets a request wait if it may not run yet. Returns any other message.
+    fn delay(&mut self, frame: Bytes) -> Option<Bytes> {
+        if !self.is_full() && self.waiting.is_empty() {
+            return Some(frame);
+        }
+        let Some(id) = Pipeline::may_wait(&frame) else { return Some(frame) };
+        let bytes = frame.len() + id.as_json().len() + WAITING_BYTES;
+        let charge = match self.waiting.len() < WAITING_MAX {
+            true => self
+                .pipeline
+                .memory()
+                .requests
+                .reserve(self.context.client.key(), bytes)
+                .ok_or(Refusal::ClientMemoryFull),
+            false => Err(Refusal::RequestsFull),
+        };
+        match charge {
+            Ok(_charge) => self.waiting.push_back(Waiting { id, frame, _charge }),
+            Err(refusal) => self.refuse(Rejected::of(&id, refusal.into())),
+        }
+        None
+    }
+
+    /// Refuses new work on a connection that is to close. Returns a message that running calls may wait for.
+    fn refuse_new(&mut self, frame: Bytes) -> Option<Bytes> {
+        if Pipeline::is_awaited(&frame) {
+            return Some(frame);
+        }
+        self.refuse(Pipeline::stopping_refusal(frame)?);
+        None
+    }
+
+    fn refuse(&mut self, rejected: Rejected) {
+        let reply = self.pipeline.refuse_on_connection(&self.context.client, rejected);
+        self.begin(reply, self.connection.activity.begin());
+    }
+
+    /// Begins to serve a message.
+    async fn take(&mut self, frame: Bytes) {
+        let serving = self.connection.activity.begin();
+        let is_running =
+            |id: &Id| self.cancellable.contains_key(id) || self.waiting.iter().any(|it| it.id == *id);
+        let (admitted, streams) = (Some(&self.connection), self.count(Kind::Stream));
+        let connection = Connection { admitted, is_running: Some(&is_running), streams };
+        let reply = self.pipeline.receive(frame, &self.context, connection).await;
+        self.begin(reply, serving);
+    }
+
+    fn begin(&mut self, reply: Reply, serving: Serving) {
+        match reply {
+            Reply::Opened(outcome, session) => {
+                self.context.session_id = Some(session.id().to_string());
+                if let Ok(own) = self.pipeline.own_messages(&self.context) {
+                    self.own = Some((own.boxed(), serving));
+                }
+                self.queue(outcome.body);
+            }
+            Reply::Events(events) => {
+                let kind = if events.is_endless() { Kind::Stream } else { Kind::Call };
+                self.run(events.id().cloned(), kind, messages_of(events, serving));
+            }
+            // A batch begins before the next message is read, which may cancel a part of it.
+            Reply::Later(id, mut reply) => match (&mut reply).now_or_never() {
+                Some(reply) => self.begin(reply, serving),
+                None => self.run(id, Kind::Call, later(reply, serving)),
+            },
+            Reply::Delayed(refusal) => self.run(None, Kind::Refusal, later(refusal, serving)),
+            Reply::Cancelled(id) => {
+                self.waiting.retain(|waiting| waiting.id != id);
+                self.cancel(&id);
+            }
+            reply => ready(reply).into_iter().for_each(|message| self.queue(message)),
+        }
+    }
+
+    fn cancel(&mut self, id: &Id) {
+        if let Some((running, kind)) = self.cancellable.remove(id) {
+            running.abort();
+            self.counts[kind as usize] -= 1;
+        }
+    }
+
+    /// Sends the `messages` of a call or stream, which the client can cancel by `id`.
+    fn run(&mut self, id: Option<Id>, kind: Kind, messages: impl Stream<Item = Bytes> + Send + 'static) {
+        // Of two with the same id, only the first can be cancelled.
+        let id = id.filter(|id| !self.cancellable.contains_key(id));
+        let ended = Output::Ended(id.clone(), kind);
+        let all = messages.map(Output::Message).chain(stream::iter([ended]));
+        self.counts[kind as usize] += 1;
+        let running = if matches!(kind, Kind::Stream) { &mut self.streams } else { &mut self.calls };
+        running.get_or_insert_default().push(match id {
+            Some(id) => {
+                let (all, handle) = stream::abortable(all);
+                self.cancellable.insert(id, (handle, kind));
+                all.boxed()
+            }
+            None => all.boxed(),
+        });
+    }
+
+    /// Whether the client has a session, a call or a stream, so that its state must be kept while it is idle.
     pub(super) fn is_needed(&self) -> bool {
-        self.context.session_id.is_some() || self.running.is_some()
+        self.context.session_id.is_some() || self.calls.is_some() || self.streams.is_some()
     }
 
-    /// Counts the bytes of a response until they are sent, see [`response_body::hold`].
-    pub(super) fn hold(&self, responses: &BodyBudget, bytes: usize) -> Option<HeldResponse> {
-        response_body::hold(responses, self.context.client.key(), &self.connection.activity, bytes)
-    }
-
-    /// Whether a call has not ended.
-    pub(super) fn is_serving(&self) -> bool {
-        self.calls > 0
-    }
-
-    /// Whether the client has so many open calls that its next message must wait.
-    pub(super) fn is_full(&self) -> bool {
-        self.calls >= self.calls_max
+    /// Runs the calls of an idle connection. Ready when there is something to write or to begin.
+    fn poll_idle(&mut self, cx: &mut Context<'_>) -> Poll<()> {
+        match self.poll_calls(cx).or_else(|| self.poll_streams(cx)) {
+            Some(message) => {
+                self.queue(message);
+                Poll::Ready(())
+            }
+            None if self.waiting.is_empty() => {
+                self.waiting = VecDeque::new();
+                Poll::Pending
+            }
+            None if self.is_full() => Poll::Pending,
+            None => Poll::Ready(()),
+        }
     }
 }
 
-/// The messages of `events`; the connection is in use and the request is charged until they end.
-fn messages_of(
-    mut events: Events,
-    charged: Option<ChargedBody>,
-    serving: Serving,
-) -> impl Stream<Item = Bytes> {
-    if let Some(charged) = charged {
-        events.hold(Box::new(charged));
+/// The message of a reply that is complete.
+fn ready(reply: Reply) -> Option<Bytes> {
+    match reply {
+        Reply::Response(outcome) => Some(outcome.body),
+        Reply::List(parts) => Some(parts.concat().into()),
+        Reply::Batch(responses) => Some(response::array(responses)),
+        _ => None,
     }
+}
+
+/// The messages of `events`; the connection is in use until they end.
+fn messages_of(events: Events, serving: Serving) -> impl Stream<Item = Bytes> {
     stream::unfold((events, serving), |(mut events, serving)| async move {
         loop {
             // A connection that breaks is not resumed, so nothing else matters.
@@ -204,51 +423,29 @@ fn messages_of(
     })
 }
 
-/// The messages of a request that had to wait.
-async fn later(
-    reply: impl Future<Output = Reply>,
-    charged: Option<ChargedBody>,
-    serving: Serving,
-) -> Running<Bytes> {
-    let message = match reply.await {
-        Reply::Events(events) => return Box::pin(messages_of(events, charged, serving)),
-        Reply::Response(outcome) => Some(outcome.body),
-        Reply::List(parts) => Some(parts.concat().into()),
-        _ => None,
-    };
-    Box::pin(stream::iter(message))
+/// The messages of a `reply` that has to wait.
+fn later(reply: BoxFuture<'static, Reply>, serving: Serving) -> impl Stream<Item = Bytes> {
+    let messages = reply.map(|reply| match reply {
+        Reply::Events(events) => messages_of(events, serving).boxed(),
+        reply => stream::iter(ready(reply)).boxed(),
+    });
+    messages.flatten_stream()
 }
 
-/// Something that ends the idleness of a connection.
-pub(super) enum Wakeup {
-    /// The client has sent something.
-    Arrived,
-    /// A message for the client.
-    Message(Bytes),
-    /// The connection is to close, see [`Activity::leaves`].
-    ///
-    /// [`Activity::leaves`]: crate::net::Activity::leaves
-    Leaves(bool),
-    /// The client was silent for long.
-    Silence,
-}
-
-/// Waits while nothing happens on a connection; `open` is its conversation, if it has one. Each idle client
-/// has such a future, so it is small.
+/// Waits while nothing happens on a connection; `open` is its conversation, if it has one. Returns whether it
+/// is to close. Each idle client has such a future, so it is small.
 pub(super) fn idle(
     open: &mut Option<Box<Conversation>>,
     socket: &mut Socket<net::Stream>,
     mut leaves: Pin<&mut impl Future<Output = bool>>,
-) -> impl Future<Output = io::Result<Wakeup>> {
+) -> impl Future<Output = io::Result<Option<Pause>>> {
     poll_fn(move |cx| {
-        if let Some(open) = open
-            && let Poll::Ready(message) = open.poll_next(cx)
-        {
-            return Poll::Ready(Ok(Wakeup::Message(message)));
+        if open.as_mut().is_some_and(|open| open.poll_idle(cx).is_ready()) {
+            return Poll::Ready(Ok(None));
         }
         match socket.poll_readable(cx) {
-            Poll::Ready(arrived) => Poll::Ready(arrived.map(|()| Wakeup::Arrived)),
-            Poll::Pending => leaves.as_mut().poll(cx).map(|is_idle| Ok(Wakeup::Leaves(is_idle))),
+            Poll::Ready(arrived) => Poll::Ready(arrived.map(|()| None)),
+            Poll::Pending => leaves.as_mut().poll(cx).map(|is_idle| Ok(Some(Pause::Leaves(is_idle)))),
         }
     })
 }

@@ -30,7 +30,6 @@ use parking_lot::Mutex;
 use tokio::io::AsyncWriteExt;
 use tokio::time::timeout;
 
-use super::body_budget::BodyBudget;
 use super::connection_info::ConnectionInfo;
 use super::event_stream::{StreamBody, StreamHandle};
 use super::response;
@@ -42,7 +41,8 @@ use crate::auth::Client;
 use crate::auth::client_address::{ClientAddress, TrustedProxies};
 use crate::config::{self, ServiceConfig};
 use crate::mcp::refusal::Refusal;
-use crate::net::{Admitted, Ending, PARTING_TIME, Protocol, Serving, Socket, Stream, Timeouts, part};
+use crate::memory::ClientMemory;
+use crate::net::{Admitted, Ending, PARTING_TIME, Protocol, Serving, Socket, SocketLimits, Stream, part};
 use crate::util::timer;
 use crate::util::timer::Deadline;
 
@@ -91,12 +91,11 @@ pub struct HttpProtocol {
     edge: Option<Arc<HttpService>>,
     routes: TowerToHyperService<Router>,
     http: http1::Builder,
-    timeouts: Arc<Timeouts>,
+    limits: Arc<SocketLimits>,
     proxies: TrustedProxies,
     ending: Ending,
     /// Connections that close while the node stops, before the drain orders them to.
     leaving: AcceptRate,
-    responses: BodyBudget,
     /// Each request holds a clone until its response is ready to be written.
     requests: Arc<()>,
     rates: CurrentRates,
@@ -116,7 +115,10 @@ impl HttpProtocol {
         let mut http = http1::Builder::new();
         // The socket has the time limit for heads.
         http.header_read_timeout(None).max_buf_size(limits.header_bytes_max.max(8192));
-        let timeouts = Timeouts {
+        let socket_limits = SocketLimits {
+            memory: edge
+                .as_ref()
+                .map_or_else(|| ClientMemory::new(config), |edge| edge.pipeline.memory().clone()),
             first: Duration::from_millis(limits.first_message_timeout_ms),
             head: Duration::from_millis(limits.header_timeout_ms),
             write: Duration::from_millis(config.write_stall_ms),
@@ -126,19 +128,18 @@ impl HttpProtocol {
             edge,
             routes: TowerToHyperService::new(routes),
             http,
-            timeouts: Arc::new(timeouts),
+            limits: Arc::new(socket_limits),
             proxies: TrustedProxies::new(&proxies.collect::<Vec<_>>()),
             ending: ending.clone(),
             leaving: AcceptRate::new(config.drain.close_per_second),
-            responses: BodyBudget::new(limits.responses_bytes_max),
             requests: Arc::default(),
             rates,
         })
     }
 
-    /// The socket of an admitted connection, with the time limits for its client.
-    pub(super) fn socket(&self, stream: Stream, connection: Admitted) -> Socket<Stream> {
-        Socket::new(stream, self.timeouts.clone(), connection)
+    /// The socket of an admitted connection, with the limits for its client at `address`.
+    pub(super) fn socket(&self, stream: Stream, connection: Admitted, address: IpAddr) -> Socket<Stream> {
+        Socket::new(stream, self.limits.clone(), connection, Client::identify(address.to_canonical()).key())
     }
 
     /// Serves a connection until it ends. While it is parked, this future is all that it holds.
@@ -164,7 +165,7 @@ impl HttpProtocol {
                 AfterHyper::WebSocket(becomes) => break becomes,
             }
         };
-        Box::pin(WebSocket::new(becomes, self).serve(socket)).await;
+        Box::pin(WebSocket::new(becomes).serve(socket)).await;
         None
     }
 
@@ -259,7 +260,8 @@ impl HttpProtocol {
         } else if serving.activity().is_told() || self.may_send_away() {
             response::close(&mut response);
         }
-        let response = response.map(|body| ResponseBody::new(body, serving, self.responses.clone(), client));
+        let response = response
+            .map(|body| ResponseBody::new(body, serving, self.limits.memory.responses.clone(), client));
         if !(may_park && sse::is_stream(response.headers())) {
             return Ok(response.map(Either::Left));
         }
@@ -277,11 +279,6 @@ impl HttpProtocol {
     /// Whether the other end is a proxy that may speak for its clients.
     pub(super) fn trusts(&self, address: IpAddr) -> bool {
         self.proxies.trusts(address)
-    }
-
-    /// Memory for responses that clients have not read.
-    pub(super) fn responses(&self) -> &BodyBudget {
-        &self.responses
     }
 }
 
@@ -320,7 +317,7 @@ impl Protocol for HttpProtocol {
         connection: Admitted,
     ) -> impl Future<Output = ()> + Send {
         // On the heap, so that the futures that pass it on do not each have room for it.
-        let socket = Box::new(self.socket(stream, connection));
+        let socket = Box::new(self.socket(stream, connection, address.ip()));
         self.serve_socket(socket, address.ip()).map(drop)
     }
 

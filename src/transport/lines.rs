@@ -1,175 +1,175 @@
-//! Lines from a client, within limits of bytes. While nothing arrives no buffer is held.
+//! Lines from and to a client by TCP, within limits of bytes and time. While nothing arrives no buffer is held.
 
 use std::cell::RefCell;
-use std::future::poll_fn;
 use std::io;
 use std::pin::Pin;
-use std::sync::Arc;
+use std::task::{Context, Poll, ready};
+use std::time::Duration;
 
-use bytes::{Bytes, BytesMut};
-use tokio::io::{AsyncRead, ReadBuf};
-use tokio::task::yield_now;
+use bytes::buf::Chain;
+use bytes::{Buf as _, Bytes};
+use tokio::io::{AsyncRead as _, ReadBuf};
+use tokio_util::io::poll_write_buf;
 
 use super::HttpService;
-use super::body::{self, CHARGED_BYTES_MIN};
-use super::body_budget::ChargedBody;
+use super::link::{Link, Received};
+use super::partial::{Abandoned, Partial};
 use crate::auth::ClientKey;
 use crate::mcp::RpcError;
+use crate::net::{Socket, Stream};
+use crate::pipeline::{Pipeline, Rejected};
+use crate::util::timer::Deadline;
 
 /// Bytes that are read at once.
 const READ_BYTES: usize = 64 * 1024;
+/// Interval at which a client that has closed its sending side gets a space. Only a write shows whether it
+/// has closed the other side too.
+const PROBE_INTERVAL: Duration = Duration::from_secs(1);
 
 thread_local! {
     /// The buffer through which all connections of a thread are read.
     static BUFFER: RefCell<Vec<u8>> = RefCell::new(vec![0; READ_BYTES]);
 }
 
-/// One line, without its end.
-pub(super) struct ReceivedLine {
-    pub(super) text: Bytes,
-    /// The memory of a long one, to be kept until it is served.
-    pub(super) charged: Option<ChargedBody>,
-    pub(super) is_first: bool,
+/// A connection by TCP while it is busy.
+pub(super) struct Lines<'a> {
+    socket: &'a mut Socket<Stream>,
+    bytes_max: usize,
+    partial: Partial<'a>,
+    /// Beginning of a line, up to the last read.
+    head: Vec<u8>,
+    /// The rest of the last read.
+    rest: Bytes,
+    /// The client has sent a line that is not empty.
+    has_begun: &'a mut bool,
+    is_at_end: bool,
+    /// Time of the next probe; `None` until no more lines are taken.
+    probe: Option<Deadline>,
+    unsent: Option<Chain<Bytes, &'static [u8]>>,
 }
 
-/// Bytes of a client that are not served yet.
-pub(super) struct LineBuffer {
-    service: Arc<HttpService>,
-    client: ClientKey,
-    /// Beginning of a long line, in parts, so that no buffer has to grow.
-    head: Vec<Bytes>,
-    head_bytes: usize,
-    /// Bytes behind it.
-    bytes: BytesMut,
-    /// The first of those, in which no line ends.
-    scanned: usize,
-    charged: Option<ChargedBody>,
-    has_begun: bool,
-    is_over: bool,
-}
-
-impl LineBuffer {
-    /// For this client, within the limits of `service`. `has_begun`: it has sent a line.
-    pub(super) fn new(service: &Arc<HttpService>, client: ClientKey, has_begun: bool) -> LineBuffer {
-        LineBuffer {
-            service: service.clone(),
-            client,
+impl<'a> Lines<'a> {
+    /// Those of `client`, within the limits of `service`.
+    pub(super) fn new(
+        service: &'a HttpService,
+        socket: &'a mut Socket<Stream>,
+        client: ClientKey,
+        has_begun: &'a mut bool,
+    ) -> Lines<'a> {
+        let http = &service.config.http;
+        let time = ("http.header_timeout_ms", http.header_timeout_ms);
+        Lines {
+            socket,
+            bytes_max: http.body_bytes_max,
+            partial: Partial::new(&service.pipeline.memory().requests, client, time),
             head: Vec::new(),
-            head_bytes: 0,
-            bytes: BytesMut::new(),
-            scanned: 0,
-            charged: None,
+            rest: Bytes::new(),
             has_begun,
-            is_over: false,
+            is_at_end: false,
+            probe: None,
+            unsent: None,
         }
     }
 
-    /// Whether nothing has arrived that is not served.
-    pub(super) fn is_empty(&self) -> bool {
-        self.head.is_empty() && self.bytes.is_empty() && self.charged.is_none()
-    }
-
-    /// Whether the client has sent a line that is not empty.
-    pub(super) fn has_begun(&self) -> bool {
-        self.has_begun
-    }
-
-    /// The next line that is not empty; `None` at the end. After an error the rest is not to be read.
-    /// Dropping the future loses nothing.
-    pub(super) async fn next(
-        &mut self,
-        socket: &mut (impl AsyncRead + Unpin),
-    ) -> io::Result<Option<Result<ReceivedLine, RpcError>>> {
-        let line = self.next_line(socket).await?;
-        if matches!(line, Some(Err(_))) {
-            (self.head, self.bytes, self.charged) = Default::default();
-        }
-        Ok(line)
-    }
-
-    async fn next_line(
-        &mut self,
-        socket: &mut (impl AsyncRead + Unpin),
-    ) -> io::Result<Option<Result<ReceivedLine, RpcError>>> {
-        let bytes_max = self.service.config.http.body_bytes_max;
+    /// The next whole line that is not empty, if one has arrived.
+    fn take_line(&mut self) -> Result<Option<Bytes>, RpcError> {
         loop {
-            if !self.has_begun
-                && self.head.is_empty()
-                && self.bytes.trim_ascii_start().first().is_some_and(|first| *first != b'{')
-            {
+            let end = memchr::memchr(b'\n', &self.rest).map(|at| at + 1);
+            let part = match end.filter(|end| *end < self.rest.len()) {
+                Some(end) => self.rest.split_to(end),
+                None => std::mem::take(&mut self.rest),
+            };
+            if self.head.len() + part.len() > self.bytes_max {
+                return Err(Abandoned::TooLarge(self.bytes_max).into());
+            }
+            self.head.extend_from_slice(if self.head.is_empty() { part.trim_ascii_start() } else { &part });
+            if !*self.has_begun && self.head.first().is_some_and(|first| *first != b'{') {
                 let text = "this port takes one JSON-RPC message per line, and the first must be an object";
-                return Ok(Some(Err(RpcError::parse(text))));
+                return Err(RpcError::parse(text));
             }
-            let end = memchr::memchr(b'\n', &self.bytes[self.scanned..]);
-            let end = end.map(|at| self.scanned + at + 1).or(self.is_over.then_some(self.bytes.len()));
-            if self.head_bytes + end.unwrap_or(self.bytes.len()) > bytes_max {
-                return Ok(Some(Err(body::too_large(bytes_max))));
+            if end.is_none() && (!self.is_at_end || self.head.is_empty()) {
+                return Ok(None);
             }
-            if let Some(end) = end {
-                self.scanned = 0;
-                let mut text = self.bytes.split_to(end).freeze();
-                if !self.head.is_empty() {
-                    self.head.push(text);
-                    text = std::mem::take(&mut self.head).concat().into();
-                    self.head_bytes = 0;
-                }
-                let charged = self.charged.take();
-                if self.bytes.is_empty() {
-                    self.bytes = BytesMut::new();
-                }
-                if !text.trim_ascii().is_empty() {
-                    let is_first = !std::mem::replace(&mut self.has_begun, true);
-                    return Ok(match charged.as_ref().is_none_or(ChargedBody::arrived) {
-                        true => Some(Ok(ReceivedLine { text, charged, is_first })),
-                        false => Some(Err(body::evicted(&self.service.bodies))),
-                    });
-                }
-                if self.is_over {
-                    return Ok(None);
-                }
+            self.partial.end();
+            let line = Bytes::from(std::mem::take(&mut self.head));
+            if line.is_empty() {
                 continue;
             }
-            self.scanned = self.bytes.len();
-            self.read(socket).await?;
-            if self.charged.as_ref().is_some_and(|charged| charged.give_up().is_cancelled()) {
-                return Ok(Some(Err(body::evicted(&self.service.bodies))));
+            if !std::mem::replace(self.has_begun, true) {
+                Pipeline::check_syntax(&line)?;
             }
+            return Ok(Some(line));
         }
     }
 
-    /// Reads what has arrived, or waits until something does, or until the memory is needed.
-    async fn read(&mut self, socket: &mut (impl AsyncRead + Unpin)) -> io::Result<()> {
-        if self.bytes.len() >= CHARGED_BYTES_MIN {
-            self.head_bytes += self.bytes.len();
-            self.head.push(std::mem::take(&mut self.bytes).freeze());
-            self.scanned = 0;
+    fn poll_read(&mut self, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
+        self.rest = ready!(BUFFER.with_borrow_mut(|buffer| {
+            let mut part = ReadBuf::new(buffer);
+            Pin::new(&mut *self.socket)
+                .poll_read(cx, &mut part)
+                .map_ok(|()| Bytes::copy_from_slice(part.filled()))
+        }))?;
+        self.socket.hand_over();
+        self.is_at_end = self.rest.is_empty();
+        Poll::Ready(Ok(()))
+    }
+
+    fn end(&mut self, error: Option<RpcError>) -> Poll<io::Result<Received>> {
+        (self.head, self.rest, self.probe) =
+            (Vec::new(), Bytes::new(), Some(Deadline::after(PROBE_INTERVAL)));
+        self.partial.end();
+        Poll::Ready(Ok(Received::End(error.map(|error| Rejected::from(error).outcome().body))))
+    }
+}
+
+impl Link for Lines<'_> {
+    type Error = io::Error;
+
+    fn poll_receive(&mut self, cx: &mut Context<'_>) -> Poll<io::Result<Received>> {
+        if let Some(probe) = &mut self.probe {
+            ready!(Pin::new(&mut *probe).poll(cx));
+            *probe = Deadline::after(PROBE_INTERVAL);
+            self.unsent.get_or_insert_with(|| Bytes::new().chain(b" ".as_slice()));
+            cx.waker().wake_by_ref();
+            return Poll::Pending;
         }
-        let (bytes, given_up) = (&mut self.bytes, ChargedBody::given_up(self.charged.as_ref()));
-        let reading = poll_fn(|cx| {
-            BUFFER.with_borrow_mut(|buffer| {
-                let mut part = ReadBuf::new(buffer);
-                let polled = Pin::new(&mut *socket).poll_read(cx, &mut part);
-                polled.map_ok(|()| {
-                    bytes.extend_from_slice(part.filled());
-                    part.filled().len()
-                })
-            })
-        });
-        let count = tokio::select! {
-            biased;
-            () = given_up => return Ok(()),
-            count = reading => count?,
-        };
-        self.is_over = count == 0;
-        let arrived = self.head_bytes + self.bytes.len();
-        if arrived >= CHARGED_BYTES_MIN {
-            match &self.charged {
-                Some(charged) => charged.charge(count),
-                None => self.charged.insert(self.service.bodies.begin(self.client)).charge(arrived),
+        let mut has_read = false;
+        loop {
+            match self.take_line() {
+                Ok(Some(line)) => return Poll::Ready(Ok(Received::Message(line))),
+                Ok(None) if self.is_at_end => return self.end(None),
+                Ok(None) => {}
+                Err(error) => return self.end(Some(error)),
             }
-            // Evicted lines free their memory before more is taken.
-            yield_now().await;
+            // One read in each turn, so that evicted lines free their memory before more is taken.
+            if std::mem::replace(&mut has_read, true) {
+                cx.waker().wake_by_ref();
+            } else if self.poll_read(cx)?.is_ready() {
+                continue;
+            }
+            if self.head.is_empty() {
+                return Poll::Pending;
+            }
+            let abandoned = ready!(self.partial.poll_rest(cx, self.head.len()));
+            return self.end(Some(abandoned.into()));
         }
-        Ok(())
+    }
+
+    fn start_send(&mut self, message: Bytes) {
+        self.unsent = Some(message.chain(b"\n".as_slice()));
+    }
+
+    fn poll_sent(&mut self, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
+        while let Some(unsent) = &mut self.unsent {
+            if ready!(poll_write_buf(Pin::new(&mut *self.socket), cx, unsent))? == 0 {
+                return Poll::Ready(Err(io::ErrorKind::WriteZero.into()));
+            }
+            self.unsent.take_if(|unsent| !unsent.has_remaining());
+        }
+        Poll::Ready(Ok(()))
+    }
+
+    fn is_idle(&self) -> bool {
+        self.head.is_empty()
     }
 }

@@ -1,12 +1,13 @@
 //! Transports: framing of messages from and to clients. Their meaning is in `pipeline`.
 
 mod body;
-mod body_budget;
 mod connection_info;
 mod conversation;
 mod event_stream;
 mod http;
 mod lines;
+mod link;
+mod partial;
 mod proxy_header;
 mod response;
 mod response_body;
@@ -17,6 +18,7 @@ mod sse_pair;
 mod streamable;
 mod tcp;
 mod websocket;
+mod websocket_meter;
 
 pub use http::HttpProtocol;
 pub use service::HttpService;

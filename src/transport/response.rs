@@ -8,8 +8,8 @@ use bytes::Bytes;
 use futures_util::stream;
 use http::{HeaderMap, HeaderName, HeaderValue, StatusCode, header};
 
-use crate::mcp::RpcError;
 use crate::mcp::refusal::Refusal;
+use crate::mcp::{RawObject, RpcError};
 use crate::pipeline::{EncodedResponse, Rejected};
 
 /// The header that names a legacy session.
@@ -46,13 +46,20 @@ pub(super) fn json_parts(parts: [Bytes; 3]) -> Response {
 
 /// Seconds until the request may succeed, if the error says so in `data.retryAfterMs`.
 fn wait_s(body: &[u8]) -> Option<u64> {
-    let response: serde_json::Value = serde_json::from_slice(body).ok()?;
-    Some(response.pointer("/error/data/retryAfterMs")?.as_u64()?.div_ceil(1_000))
+    let data = RawObject::parse(std::str::from_utf8(body).ok()?).ok()?.object("error")?.object("data")?;
+    Some(data.read::<u64>("retryAfterMs").ok()??.div_ceil(1_000))
 }
 
-/// The responses to a batch as one.
-pub(super) fn array(responses: &[Bytes]) -> Bytes {
-    [b"[".as_slice(), &responses.join(b",".as_slice()), b"]"].concat().into()
+/// The responses to a batch, at least one, as one message.
+pub(super) fn array(responses: Vec<Bytes>) -> Bytes {
+    let mut array =
+        Vec::with_capacity(responses.iter().map(|response| response.len() + 1).sum::<usize>() + 1);
+    for response in responses {
+        array.push(if array.is_empty() { b'[' } else { b',' });
+        array.extend_from_slice(&response);
+    }
+    array.push(b']');
+    array.into()
 }
 
 /// An error without the id of any request.

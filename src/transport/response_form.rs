@@ -48,7 +48,7 @@ pub(super) fn complete(service: &HttpService, outcome: EncodedResponse, form: Re
         ResponseForm::StreamOnly => outcome.status == 200,
     };
     if is_stream {
-        return sse::complete(&[outcome.body]);
+        return sse::complete(vec![outcome.body]);
     }
     response::json(outcome, service.jitter())
 }

@@ -9,7 +9,6 @@ use axum::response::Response;
 use axum::routing::{any, get, post};
 use http::StatusCode;
 
-use super::body_budget::BodyBudget;
 use super::connection_info::ConnectionInfo;
 use super::sse_pair::{self, SseStreams};
 use super::streamable::{self, guard};
@@ -23,7 +22,6 @@ pub struct HttpService {
     pub(super) pipeline: Arc<Pipeline>,
     pub(super) host_check: HostCheck,
     pub(super) config: Arc<ServiceConfig>,
-    pub(super) bodies: BodyBudget,
     pub(super) sse_streams: SseStreams,
 }
 
@@ -34,7 +32,6 @@ impl HttpService {
     pub fn new(pipeline: Arc<Pipeline>, config: Arc<ServiceConfig>, address: SocketAddr) -> Arc<HttpService> {
         Arc::new(HttpService {
             pipeline,
-            bodies: BodyBudget::new(config.http.bodies_bytes_max),
             host_check: HostCheck::new(&config, address),
             config,
             sse_streams: SseStreams::default(),

@@ -42,9 +42,9 @@ pub(super) fn response(events: Events, keepalive_ms: u64) -> Response {
 }
 
 /// The response that is a stream of these messages, which are all there is.
-pub(super) fn complete(messages: &[Bytes]) -> Response {
-    let events = messages.iter().map(|message| encode(&StreamEvent::plain(message.clone())));
-    let events: Vec<_> = events.map(Ok::<_, Infallible>).collect();
+pub(super) fn complete(messages: Vec<Bytes>) -> Response {
+    let events =
+        messages.into_iter().map(|message| Ok::<_, Infallible>(encode(&StreamEvent::plain(message))));
     with_headers(Body::from_stream(stream::iter(events)))
 }
 

@@ -1,30 +1,38 @@
 //! The transport of revision 2024-11-05, HTTP with SSE: a GET opens an event stream, whose first event names
 //! the path for messages. Their responses come as events.
+//!
+//! The conversation has a task of its own, so it goes on while the stream waits for the client.
 
 use std::collections::HashMap;
 use std::convert::Infallible;
+use std::pin::pin;
 use std::sync::Arc;
+use std::task::{Context, Poll, ready};
 use std::time::Duration;
 
 use axum::body::Body;
 use axum::response::Response;
 use bytes::Bytes;
-use futures_util::stream;
+use futures_util::{FutureExt as _, stream};
 use http::StatusCode;
 use http::request::Parts;
 use parking_lot::Mutex;
+use tokio::sync::{mpsc, oneshot};
+use tokio_util::sync::PollSender;
+use tokio_util::task::AbortOnDropHandle;
 
 use super::body;
-use super::body_budget::ChargedBody;
 use super::connection_info::ConnectionInfo;
 use super::conversation::Conversation;
-use super::streamable::{check_content, stopping};
+use super::link::{Link, Received};
+use super::streamable::{check_content, is_leaving, stopping};
 use super::{HttpService, response, sse};
+use crate::mcp::refusal::Refusal;
 use crate::mcp::{RpcError, code};
+use crate::memory::Charge;
 use crate::monitor::NewTransport;
 use crate::net::Admitted;
-use crate::pipeline::Transport;
-use crate::pipeline::{Rejected, StreamEvent};
+use crate::pipeline::{Pipeline, Rejected, StreamEvent, Transport};
 use crate::util::queue;
 use crate::util::queue::{QueueReceiver, QueueSender};
 use crate::util::timer::Deadline;
@@ -34,7 +42,8 @@ pub(super) const MESSAGES: &str = "/mcp/messages";
 /// Messages of one client that wait until others are served.
 const WAITING_MAX: usize = 4;
 
-type Posted = (Bytes, Option<ChargedBody>);
+/// A message, and its charge while it waits.
+type Posted = (Bytes, Option<Charge>);
 
 /// The open event streams, by the id that their clients send.
 #[derive(Default)]
@@ -44,11 +53,20 @@ pub(super) struct SseStreams(Mutex<HashMap<Arc<str>, QueueSender<Posted>>>);
 struct SseStream {
     service: Arc<HttpService>,
     id: Arc<str>,
-    conversation: Conversation,
     connection: Admitted,
-    posted: QueueReceiver<Posted>,
+    /// The next message of the conversation.
+    messages: mpsc::Receiver<Bytes>,
+    /// Tells the conversation that the connection is to close; `None` once it has.
+    leave: Option<oneshot::Sender<()>>,
+    _conversation: AbortOnDropHandle<()>,
     is_new: bool,
     _counted: NewTransport,
+}
+
+/// The two queues between a conversation and its HTTP requests.
+struct Queues {
+    posted: QueueReceiver<Posted>,
+    messages: PollSender<Bytes>,
 }
 
 impl Drop for SseStream {
@@ -63,12 +81,21 @@ pub(super) fn open(service: &Arc<HttpService>, info: &ConnectionInfo) -> Respons
     let id = service.pipeline.mint_id();
     let (sender, posted) = queue::bounded(WAITING_MAX);
     service.sse_streams.0.lock().insert(id.clone(), sender);
+    let ((sent, messages), (leave, leaves)) = (mpsc::channel(1), oneshot::channel());
+    let mut conversation =
+        Conversation::new(service, Transport::Sse, info.client.clone(), connection.clone());
+    let task = tokio::spawn(async move {
+        let (mut queues, leaves) =
+            (Queues { posted, messages: PollSender::new(sent) }, pin!(leaves.map(|_| false)));
+        let _ = conversation.serve(&mut queues, leaves, None).await;
+    });
     let open = SseStream {
         service: service.clone(),
         id,
-        conversation: Conversation::new(service, Transport::Sse, info.client.clone(), connection.clone()),
         connection: connection.clone(),
-        posted,
+        messages,
+        leave: Some(leave),
+        _conversation: AbortOnDropHandle::new(task),
         is_new: true,
         _counted: service.pipeline.recorder().turned_to("sse"),
     };
@@ -92,8 +119,20 @@ pub(super) async fn post(
     let id = query.split('&').find_map(|pair| pair.strip_prefix("sessionId=")).unwrap_or_default();
     let gone = || RpcError::new(code::SESSION_NOT_FOUND, "this event stream is not open").with_status(404);
     let stream = service.sse_streams.0.lock().get(id).cloned().ok_or_else(gone)?;
-    let posted = body::message(service, sender, &parts.headers, body).await?;
-    stream.send(posted).await.then_some(()).ok_or_else(gone)?;
+    // A copy: the message outlives this request, whose buffer may be far larger.
+    let message = Bytes::copy_from_slice(&body::message(service, sender, &parts.headers, body).await?);
+    if is_leaving(service, sender) && !Pipeline::is_awaited(&message) {
+        return Ok(stopping(service));
+    }
+    // While the client has its share, the pipeline decides: a response to a server request must pass.
+    let (budget, client) = (&service.pipeline.memory().requests, sender.client.key());
+    let charge = budget.reserve(client, message.len());
+    let is_sent = match charge {
+        Some(_) => stream.send((message, charge)).await,
+        None if stream.try_send((message, None)) => true,
+        None => return Err(RpcError::from(Refusal::ClientMemoryFull).into()),
+    };
+    is_sent.then_some(()).ok_or_else(gone)?;
     Ok(response::empty(StatusCode::ACCEPTED))
 }
 
@@ -104,20 +143,41 @@ impl SseStream {
             return Some(format!("event: endpoint\ndata: {MESSAGES}?sessionId={}\n\n", self.id).into());
         }
         let keepalive = Duration::from_millis(self.service.config.http.sse_keepalive_ms);
-        let stop = self.service.pipeline.stop().clone();
+        let leaves = async {
+            self.service.pipeline.stop().cancelled().await;
+            self.connection.activity.leaves().await
+        };
+        let mut leaves = pin!(leaves);
         loop {
-            let is_over = stop.is_cancelled() && !self.conversation.is_serving();
-            let (message, charged) = tokio::select! {
+            tokio::select! {
                 biased;
-                message = self.conversation.next() => return Some(sse::encode(&StreamEvent::plain(message))),
-                posted = self.posted.recv(), if !self.conversation.is_full() => posted?,
-                () = stop.cancelled(), if !stop.is_cancelled() => continue,
-                _ = self.connection.activity.leaves(), if is_over => return None,
+                message = self.messages.recv() => return Some(sse::encode(&StreamEvent::plain(message?))),
+                _ = &mut leaves, if self.leave.is_some() => self.leave = None,
                 () = Deadline::after(keepalive) => return Some(sse::QUIET),
-            };
-            if let Some(response) = Box::pin(self.conversation.take(message, charged)).await {
-                return Some(sse::encode(&StreamEvent::plain(response.message)));
             }
         }
+    }
+}
+
+impl Link for Queues {
+    /// The stream has ended.
+    type Error = ();
+
+    fn poll_receive(&mut self, cx: &mut Context<'_>) -> Poll<Result<Received, ()>> {
+        let posted = ready!(pin!(self.posted.recv()).poll(cx));
+        Poll::Ready(posted.map(|(message, _)| Received::Message(message)).ok_or(()))
+    }
+
+    fn start_send(&mut self, message: Bytes) {
+        // The end of the stream is noticed at the next poll.
+        let _ = self.messages.send_item(message);
+    }
+
+    fn poll_sent(&mut self, cx: &mut Context<'_>) -> Poll<Result<(), ()>> {
+        self.messages.poll_reserve(cx).map_err(drop)
+    }
+
+    fn is_idle(&self) -> bool {
+        false
     }
 }

@@ -15,7 +15,7 @@ use super::body;
 use super::connection_info::ConnectionInfo;
 use super::response::{self, SESSION_ID};
 use super::response_form::{self, ResponseForm};
-use super::{HttpService, sse};
+use super::{HttpService, sse, sse_pair};
 use crate::auth::host_check::OriginError;
 use crate::mcp::refusal::Refusal;
 use crate::mcp::{Era, RpcError};
@@ -79,7 +79,7 @@ pub(super) async fn guard<F: Future<Output = Result<Response, Rejected>>>(
 
 /// Whether the node stops and the connection of this request has to go. The drain tells one connection after
 /// the other. Until then it is served.
-fn is_leaving(service: &HttpService, sender: &ConnectionInfo) -> bool {
+pub(super) fn is_leaving(service: &HttpService, sender: &ConnectionInfo) -> bool {
     let is_told = sender.connection.as_ref().is_none_or(|connection| connection.activity.is_told());
     is_told && service.pipeline.stop().is_cancelled()
 }
@@ -88,6 +88,7 @@ fn is_leaving(service: &HttpService, sender: &ConnectionInfo) -> bool {
 fn may_continue(parts: &Parts) -> bool {
     let has = |name: &str| parts.headers.contains_key(name);
     has(SESSION_ID.as_str()) && (parts.method == http::Method::POST || has("last-event-id"))
+        || parts.uri.path() == sse_pair::MESSAGES
 }
 
 async fn post(
@@ -99,7 +100,7 @@ async fn post(
     check_content(&parts.headers)?;
     let form = ResponseForm::of(&parts.headers)
         .ok_or_else(|| not_acceptable("Accept must list application/json and text/event-stream"))?;
-    let (body, charged) = body::message(service, sender, &parts.headers, body).await?;
+    let body = body::message(service, sender, &parts.headers, body).await?;
     if is_leaving(service, sender) && !Pipeline::is_awaited(&body) {
         return Ok(stopping(service));
     }
@@ -111,10 +112,10 @@ async fn post(
         }
         form => form,
     };
-    let connection = Connection { admitted: sender.connection.as_ref(), is_running: None };
+    let connection = Connection { admitted: sender.connection.as_ref(), ..Connection::default() };
     Ok(match service.pipeline.receive(body, &context, connection).await {
         Reply::Nothing | Reply::Cancelled(_) => response::empty(StatusCode::ACCEPTED),
-        Reply::Later(..) => unreachable!("a request by Streamable HTTP waits in place"),
+        Reply::Later(..) | Reply::Delayed(_) => unreachable!("a request by Streamable HTTP waits in place"),
         Reply::Response(outcome) => response_form::complete(service, outcome, form),
         Reply::Opened(outcome, session) => {
             let mut response = response_form::complete(service, outcome, form);
@@ -125,20 +126,20 @@ async fn post(
         Reply::List(parts) if matches!(form, ResponseForm::Either | ResponseForm::JsonOnly) => {
             response::json_parts(parts)
         }
-        Reply::List(parts) => sse::complete(&[parts.concat().into()]),
-        Reply::Batch(responses) if form == ResponseForm::StreamOnly => sse::complete(&responses),
+        Reply::List(parts) => sse::complete(vec![parts.concat().into()]),
+        Reply::Batch(responses) if form == ResponseForm::StreamOnly => sse::complete(responses),
         Reply::Batch(responses) => {
-            let body = response::array(&responses);
+            let body = response::array(responses);
             response::json(EncodedResponse { body, status: 200, error_code: None }, service.jitter())
         }
         Reply::Events(mut events) => {
-            if let Some(charged) = charged {
-                events.hold(Box::new(charged));
-            }
             if form == ResponseForm::JsonOnly {
                 return Ok(response_form::complete(service, events.result().await, form));
             }
-            match events.soon().await {
+            match events
+                .soon(|| service.pipeline.output(sender.client.key(), sender.connection.as_ref()))
+                .await
+            {
                 Some(outcome) => response_form::complete(service, outcome, form),
                 None => sse::response(events, service.config.http.sse_keepalive_ms),
             }

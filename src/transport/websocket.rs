@@ -1,9 +1,9 @@
 //! MCP over WebSocket: one JSON message in each text message.
 
-use std::future::{poll_fn, ready};
+use std::future::poll_fn;
 use std::pin::{Pin, pin};
 use std::sync::Arc;
-use std::task::Poll;
+use std::task::{Context, Poll, ready};
 use std::time::Duration;
 
 use axum::response::Response;
@@ -19,11 +19,11 @@ use tokio_tungstenite::tungstenite::protocol::frame::{CloseFrame, Frame};
 use tokio_tungstenite::tungstenite::protocol::{Role, WebSocketConfig};
 use tokio_tungstenite::tungstenite::{Error, Message};
 
-use super::body::CHARGED_BYTES_MIN;
-use super::body_budget::ChargedBody;
 use super::connection_info::ConnectionInfo;
-use super::conversation::{Conversation, Wakeup, idle};
-use super::http::HttpProtocol;
+use super::conversation::{Conversation, Pause, idle};
+use super::link::{Link, Received};
+use super::partial::{Abandoned, Partial};
+use super::websocket_meter::Meter;
 use super::{HttpService, response};
 use crate::auth::Client;
 use crate::mcp::RpcError;
@@ -32,9 +32,6 @@ use crate::pipeline::Transport;
 
 /// Subprotocol of MCP, chosen if the client offers it.
 const SUBPROTOCOL: &str = "mcp";
-/// Buffers that the library has for a message that is not whole: one for the frame, and one for the message,
-/// which is copied when it grows.
-const BUFFERS: usize = 4;
 /// Read buffer of a connection that is busy.
 const READ_BYTES: usize = 4096;
 /// Longest part in which a response is sent: the buffer for writing keeps its greatest size.
@@ -87,15 +84,14 @@ fn upgrade() -> HeaderMap {
 /// The service to a client by WebSocket.
 pub(super) struct WebSocket {
     service: Arc<HttpService>,
-    http: Arc<HttpProtocol>,
     client: Client,
 }
 
 impl WebSocket {
     /// Serves a client whose request was answered with `becomes`.
-    pub(super) fn new(becomes: BecomesWebSocket, http: Arc<HttpProtocol>) -> WebSocket {
+    pub(super) fn new(becomes: BecomesWebSocket) -> WebSocket {
         let BecomesWebSocket(service, client) = becomes;
-        WebSocket { service, http, client }
+        WebSocket { service, client }
     }
 
     /// Serves the client until one of both ends the connection.
@@ -110,40 +106,45 @@ impl WebSocket {
         }
     }
 
-    async fn converse(&self, socket: &mut Socket<Stream>) -> Result<(), Error> {
+    async fn converse(&self, socket: &mut Socket<Stream>) -> std::io::Result<()> {
         let connection = socket.connection().clone();
         let mut leaves = pin!(connection.activity.leaves());
         let (mut silence, mut client) = (Silence::new(), None::<Box<Conversation>>);
-        let mut wakeup = Wakeup::Arrived;
+        let mut closing = None;
         loop {
             let busy = async {
-                let mut frames = Frames::new(self, socket).await;
+                let mut frames = Frames::new(self, socket, &mut silence).await;
                 let new = || {
-                    Box::new(Conversation::new(
+                    Conversation::new(
                         &self.service,
                         Transport::WebSocket,
                         self.client.clone(),
                         connection.clone(),
-                    ))
+                    )
                 };
                 let mut conversation = client.take().unwrap_or_else(new);
-                let code = frames.serve(&mut conversation, leaves.as_mut(), &mut silence, wakeup).await?;
-                if let Some(code) = code {
-                    frames.close(code).await;
-                    return Ok(false);
-                }
-                client = conversation.is_needed().then_some(conversation);
-                Result::<_, Error>::Ok(true)
+                let code = match conversation.serve(&mut frames, leaves.as_mut(), closing).await {
+                    Ok(Pause::Idle) => {
+                        client = conversation.is_needed().then_some(conversation);
+                        return true;
+                    }
+                    Ok(Pause::Leaves(false)) => (CloseCode::Restart, String::new()),
+                    Ok(Pause::Leaves(true) | Pause::Ended) => (CloseCode::Away, String::new()),
+                    Err(code) => code,
+                };
+                drop(conversation);
+                frames.close(code).await;
+                false
             };
             // On the heap, so that it takes no memory in between.
-            if !Box::pin(busy).await? {
+            if !Box::pin(busy).await {
                 return Ok(());
             }
             // While nothing happens, a connection holds no more than this.
-            wakeup = tokio::select! {
+            closing = tokio::select! {
                 biased;
-                wakeup = idle(&mut client, socket, leaves.as_mut()) => wakeup?,
-                () = silence.lasts() => Wakeup::Silence,
+                closing = idle(&mut client, socket, leaves.as_mut()) => closing?,
+                () = poll_fn(|cx| silence.poll_due(cx)) => None,
             };
         }
     }
@@ -162,15 +163,14 @@ impl Silence {
         Silence { heard: Instant::now(), pings: 0, timer: Box::pin(sleep(PING_TIME)) }
     }
 
-    /// Resolves when the next ping is due.
-    async fn lasts(&mut self) {
+    /// Ready while the next ping is due.
+    fn poll_due(&mut self, cx: &mut Context<'_>) -> Poll<()> {
         loop {
-            self.timer.as_mut().await;
+            ready!(self.timer.as_mut().poll(cx));
             // The timer is not set at each message.
             let due = self.heard + PING_TIME * (self.pings + 1);
             if due <= Instant::now() {
-                self.pings += 1;
-                return;
+                return Poll::Ready(());
             }
             self.timer.as_mut().reset(due);
         }
@@ -181,95 +181,44 @@ impl Silence {
     }
 }
 
+/// The code and the reason with which a connection is closed.
+type Close = (CloseCode, String);
+
 /// The frames of a connection, while it is busy.
 struct Frames<'a> {
-    stream: WebSocketStream<&'a mut Socket<Stream>>,
-    websocket: &'a WebSocket,
-    /// Memory of a long message that arrives.
-    charged: Option<ChargedBody>,
-    /// Bytes that have arrived, without those of whole messages.
-    rest: usize,
+    stream: WebSocketStream<Meter<'a>>,
+    partial: Partial<'a>,
+    silence: &'a mut Silence,
+    /// The rest of the message that is being sent, and the kind of its next frame.
+    unsent: Option<(Bytes, Data)>,
+    needs_ping: bool,
 }
 
 impl<'a> Frames<'a> {
-    async fn new(websocket: &'a WebSocket, socket: &'a mut Socket<Stream>) -> Frames<'a> {
-        let bytes_max = websocket.service.config.http.body_bytes_max;
+    async fn new(
+        websocket: &'a WebSocket,
+        socket: &'a mut Socket<Stream>,
+        silence: &'a mut Silence,
+    ) -> Frames<'a> {
+        let WebSocket { service, client } = websocket;
+        let http = &service.config.http;
         let config = WebSocketConfig::default()
             .read_buffer_size(READ_BYTES)
             .write_buffer_size(0)
             .max_write_buffer_size(4 * FRAME_BYTES)
-            .max_message_size(Some(bytes_max))
-            .max_frame_size(Some(bytes_max));
-        // Those of the request by HTTP.
-        socket.take_arrived();
-        let stream = WebSocketStream::from_raw_socket(socket, Role::Server, Some(config)).await;
-        Frames { stream, websocket, charged: None, rest: 0 }
+            .max_message_size(Some(http.body_bytes_max))
+            .max_frame_size(Some(http.body_bytes_max));
+        let stream = WebSocketStream::from_raw_socket(Meter::new(socket), Role::Server, Some(config)).await;
+        let time = ("http.header_timeout_ms", http.header_timeout_ms);
+        let partial = Partial::new(&service.pipeline.memory().requests, client.key(), time);
+        Frames { stream, partial, silence, unsent: None, needs_ping: false }
     }
 
-    /// Handles `wakeup`, then serves what arrives until there is nothing left to do for now. Returns the code
-    /// to close with, if the connection is to close.
-    async fn serve(
-        &mut self,
-        conversation: &mut Conversation,
-        mut leaves: Pin<&mut impl Future<Output = bool>>,
-        silence: &mut Silence,
-        wakeup: Wakeup,
-    ) -> Result<Option<CloseCode>, Error> {
-        let (mut leaving, mut is_waiting, mut wakeup) = (None, false, Some(wakeup));
-        loop {
-            match wakeup.take() {
-                Some(Wakeup::Message(message)) => self.send(message, conversation).await?,
-                Some(Wakeup::Leaves(true)) => leaving = Some(CloseCode::Away),
-                Some(Wakeup::Leaves(false)) => leaving = Some(CloseCode::Restart),
-                Some(Wakeup::Silence) if silence.pings > PINGS_MAX => return Ok(Some(CloseCode::Away)),
-                Some(Wakeup::Silence) => self.stream.send(Message::Ping(Bytes::new())).await?,
-                Some(Wakeup::Arrived) | None => {}
-            }
-            if leaving.is_some() && !conversation.is_serving() {
-                return Ok(leaving);
-            }
-            let may_read = !conversation.is_full();
-            let received = tokio::select! {
-                biased;
-                message = conversation.next() => {
-                    wakeup = Some(Wakeup::Message(message));
-                    continue;
-                }
-                received = self.receive(), if may_read => received,
-                is_idle = leaves.as_mut(), if leaving.is_none() => {
-                    wakeup = Some(Wakeup::Leaves(is_idle));
-                    continue;
-                }
-                () = ready(()), if may_read && leaving.is_none() && !is_waiting => {
-                    if self.rest == 0 {
-                        self.stream.flush().await?;
-                        return Ok(None);
-                    }
-                    is_waiting = true;
-                    continue;
-                }
-                () = silence.lasts() => {
-                    wakeup = Some(Wakeup::Silence);
-                    continue;
-                }
-            };
-            is_waiting = false;
-            silence.end();
-            match received {
-                Received::Text(text, charged) if leaving.is_none() => {
-                    let response = conversation.take(text, charged).await;
-                    wakeup = response.map(|response| Wakeup::Message(response.message));
-                }
-                Received::Text(..) | Received::Control => {}
-                Received::End(code) => return Ok(Some(code)),
-            }
-        }
-    }
-
-    /// Closes with this code.
-    async fn close(&mut self, code: CloseCode) {
-        let frame = CloseFrame { code, reason: Default::default() };
-        let _ = timeout(PARTING_TIME, async {
+    /// Closes the connection. The buffers are not kept for a client that does not read.
+    async fn close(mut self, (code, reason): Close) {
+        let time = if self.stream.get_ref().held() > READ_BYTES { Duration::ZERO } else { PARTING_TIME };
+        let frame = CloseFrame { code, reason: reason.into() };
+        let _ = timeout(time, async {
             // Fails if the client has closed first; then the response to that is sent.
             let _ = self.stream.close(Some(frame)).await;
             self.stream.flush().await
@@ -277,86 +226,97 @@ impl<'a> Frames<'a> {
         .await;
     }
 
-    /// The next message, or the reason to close. Dropping the future loses nothing.
-    async fn receive(&mut self) -> Received {
-        let Frames { stream, charged, rest, websocket: WebSocket { service, client, .. }, .. } = self;
-        let given_up = ChargedBody::given_up(charged.as_ref());
-        let read = poll_fn(|cx| {
-            let polled = stream.poll_next_unpin(cx);
-            // A message that is not whole lies in the buffers of the stream.
-            let arrived = stream.get_mut().take_arrived();
-            *rest += arrived;
-            if polled.is_pending() && (charged.is_some() || arrived >= CHARGED_BYTES_MIN) {
-                let is_new = charged.is_none();
-                let charged = charged.get_or_insert_with(|| service.bodies.begin(client.key()));
-                charged.charge(BUFFERS * arrived);
-                if is_new {
-                    // From now on it can be given up.
-                    return Poll::Ready(None);
-                }
+    /// Waits for the client within the limits. Ready if one is reached.
+    fn poll_limits(&mut self, cx: &mut Context<'_>) -> Poll<Close> {
+        while self.silence.poll_due(cx).is_ready() {
+            self.silence.pings += 1;
+            if self.silence.pings > PINGS_MAX {
+                return Poll::Ready((CloseCode::Away, String::new()));
             }
-            polled.map(Some)
-        });
-        let read = tokio::select! {
-            biased;
-            () = given_up => return Received::End(CloseCode::Again),
-            read = read => read,
+            self.needs_ping = true;
+            cx.waker().wake_by_ref();
+        }
+        let meter = self.stream.get_ref();
+        let polled = match meter.is_partial() {
+            true => self.partial.poll_rest(cx, meter.held()),
+            false => self.partial.poll_held(cx, meter.held()),
         };
-        match read {
-            None => Received::Control,
-            Some(None) => Received::End(CloseCode::Normal),
-            Some(Some(Ok(message))) => {
-                stream.get_mut().note_whole();
-                // Never more than what the message took, so at 0 nothing else has arrived.
-                *rest = rest.saturating_sub(frame_bytes(message.len()));
-                match message {
-                    Message::Text(text) => Received::Text(text.into(), charged.take()),
-                    Message::Binary(_) => Received::End(CloseCode::Unsupported),
-                    Message::Close(_) => Received::End(CloseCode::Normal),
-                    Message::Ping(_) | Message::Pong(_) | Message::Frame(_) => Received::Control,
-                }
+        polled.map(|abandoned| match abandoned {
+            Abandoned::Late(key, _) => {
+                (CloseCode::Policy, format!("the message did not arrive in time ({key})"))
             }
-            Some(Some(Err(error))) => Received::End(match error {
-                Error::Capacity(CapacityError::MessageTooLong { .. }) => CloseCode::Size,
-                Error::Utf8(_) => CloseCode::Invalid,
-                Error::Protocol(_) => CloseCode::Protocol,
-                _ => CloseCode::Normal,
-            }),
-        }
+            _ => (CloseCode::Again, "your messages use the most memory (http.bodies_bytes_max)".to_owned()),
+        })
     }
+}
 
-    /// Sends a message in parts. Large ones count towards `http.responses_bytes_max` meanwhile.
-    async fn send(&mut self, mut message: Bytes, conversation: &mut Conversation) -> Result<(), Error> {
-        let _held = conversation.hold(self.websocket.http.responses(), message.len());
-        let mut kind = Data::Text;
+impl Link for Frames<'_> {
+    type Error = Close;
+
+    fn poll_receive(&mut self, cx: &mut Context<'_>) -> Poll<Result<Received, Close>> {
         loop {
-            let part = message.split_to(message.len().min(FRAME_BYTES));
-            let frame = Frame::message(part, OpCode::Data(kind), message.is_empty());
-            self.stream.send(Message::Frame(frame)).await?;
-            if message.is_empty() {
-                return Ok(());
-            }
-            kind = Data::Continue;
+            let Poll::Ready(message) = self.stream.poll_next_unpin(cx) else {
+                return self.poll_limits(cx).map(Err);
+            };
+            self.silence.end();
+            let code = match message.transpose().map_err(close_for)? {
+                Some(Message::Text(text)) => {
+                    self.partial.end();
+                    let text = Bytes::from(text);
+                    // It is a part of the buffer for frames, and may be a small one.
+                    let is_most = text.len() > READ_BYTES && 2 * text.len() > self.stream.get_ref().largest();
+                    return Poll::Ready(Ok(Received::Message(if is_most {
+                        text
+                    } else {
+                        Bytes::copy_from_slice(&text)
+                    })));
+                }
+                Some(Message::Ping(_) | Message::Pong(_) | Message::Frame(_)) => {
+                    if !self.stream.get_ref().is_partial() {
+                        self.partial.end();
+                    }
+                    continue;
+                }
+                Some(Message::Binary(_)) => CloseCode::Unsupported,
+                Some(Message::Close(_)) | None => CloseCode::Normal,
+            };
+            return Poll::Ready(Err((code, String::new())));
         }
+    }
+
+    fn start_send(&mut self, message: Bytes) {
+        self.unsent = Some((message, Data::Text));
+    }
+
+    /// Sends a message in parts, between which the library can respond to pings.
+    fn poll_sent(&mut self, cx: &mut Context<'_>) -> Poll<Result<(), Close>> {
+        loop {
+            ready!(self.stream.poll_flush_unpin(cx)).map_err(close_for)?;
+            let next = if std::mem::take(&mut self.needs_ping) {
+                Message::Ping(Bytes::new())
+            } else if let Some((mut message, kind)) = self.unsent.take() {
+                let part = message.split_to(message.len().min(FRAME_BYTES));
+                self.unsent = (!message.is_empty()).then_some((message, Data::Continue));
+                Message::Frame(Frame::message(part, OpCode::Data(kind), self.unsent.is_none()))
+            } else {
+                return Poll::Ready(Ok(()));
+            };
+            self.stream.start_send_unpin(next).map_err(close_for)?;
+        }
+    }
+
+    fn is_idle(&self) -> bool {
+        !self.stream.get_ref().is_partial()
     }
 }
 
-/// The fewest bytes that a client's message of this length takes.
-fn frame_bytes(length: usize) -> usize {
-    let mask = 4;
-    length
-        + mask
-        + match length {
-            0..126 => 2,
-            126..65_536 => 4,
-            _ => 10,
+fn close_for(error: Error) -> Close {
+    match error {
+        Error::Capacity(CapacityError::MessageTooLong { .. }) => {
+            (CloseCode::Size, "the message is too long (http.body_bytes_max)".to_owned())
         }
-}
-
-/// Something that arrived.
-enum Received {
-    Text(Bytes, Option<ChargedBody>),
-    /// A sign of life.
-    Control,
-    End(CloseCode),
+        Error::Utf8(_) => (CloseCode::Invalid, String::new()),
+        Error::Protocol(_) => (CloseCode::Protocol, String::new()),
+        _ => (CloseCode::Normal, String::new()),
+    }
 }

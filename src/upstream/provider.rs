@@ -9,13 +9,15 @@ use tokio::sync::{broadcast, watch};
 use super::bridge;
 use super::client::progress_tokens;
 use super::failure::Failure;
-use super::permits::RequestPermit;
+use super::permits::{NoPermit, RequestPermit};
 use super::pool::connections::Connections;
 use super::pool::sessions::SessionConnections;
 use super::pool::single_call::call_in_own_session;
+use super::pool::subscriptions::URIS_MAX;
 use super::supervisor::supervise;
 use super::upstream_state::UpstreamState;
 use crate::api::{Tool, Upstream};
+use crate::mcp::refusal::Refusal;
 use crate::mcp::{
     Caller, Catalog, Era, Event, ListKind, LogLevel, Method, Names, Notification, Provider, RawJson,
     RawObject, Request, RequestStates, Responder, RpcError, Served,
@@ -163,9 +165,17 @@ impl UpstreamProvider {
             connections.ready(era, method).await?;
         }
         let era = if catalogs.may_support(era) { era } else { other };
-        let subscription = connections.subscriptions(era).hold(&request.params.required("uri")?);
-        let too_many = || connections.state.error(method, "too many subscriptions at this upstream");
-        let subscription = subscription.ok_or_else(too_many)?;
+        let (uri, percent) =
+            (request.params.required("uri")?, connections.state.options.gateway.client_percent_max);
+        let subscription = connections.subscriptions(era).hold(&uri, caller.key(), percent).map_err(|none| {
+            let reason = match none {
+                NoPermit::Full => format!("clients subscribe to {URIS_MAX} resources there, which is the limit"),
+                NoPermit::ClientFull => {
+                    format!("you have {percent} % of its {URIS_MAX} subscriptions (gateway.client_percent_max)")
+                }
+            };
+            connections.state.refused(method, Refusal::SubscriptionsFull, &reason)
+        })?;
         let response = match connections.ready(era, method).await {
             Ok(client) => {
                 connections.state.spend(method)?;

@@ -139,6 +139,10 @@ impl Fake {
         let text = match &*name {
             "echo" => return Ok(raw(&json!({ "content": [], "echo": arguments }))),
             "task" => return Ok(raw(&json!({ "resultType": "task", "taskId": "t1" }))),
+            "wait" if let Some(size) = arguments["result_bytes"].as_u64() => {
+                self.wait(responder).await;
+                "x".repeat(size.try_into().unwrap())
+            }
             "wait" | "wait_again" => self.wait(responder).await,
             "progress" => {
                 for n in 0..count {

@@ -425,7 +425,7 @@ async fn a_listener_gets_a_result_when_the_node_drains() {
 
 #[tokio::test]
 async fn the_number_of_listeners_is_limited_and_their_slots_are_reused() {
-    let server = Server::listening(1).await;
+    let server = Server::with(|config| config.session.listen_bytes_max = 16_000).await;
     let listen = || json!({ "notifications": { "resourceSubscriptions": ["a"] } });
     let mut first = server.wire().await;
     send(&mut first, "subscriptions/listen", listen()).await;

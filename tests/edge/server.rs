@@ -9,7 +9,7 @@ use erlmcp::config::ServiceConfig;
 use erlmcp::mcp::{Provider, raw};
 use erlmcp::monitor::Recorder;
 use erlmcp::net::{self, Clients, Ending, Listener, ListenerOptions};
-use erlmcp::pipeline::{LISTENERS_MAX, Pipeline, PipelineOptions, Snapshot};
+use erlmcp::pipeline::{Pipeline, PipelineOptions, Snapshot};
 use erlmcp::router::{Router, TaskKey};
 use erlmcp::telemetry::Traces;
 use erlmcp::telemetry::metrics::Metric;
@@ -57,20 +57,6 @@ impl Server {
 
     /// One whose end is in the hands of the test.
     pub async fn ending(change: impl FnOnce(&mut ServiceConfig), ending: Ending) -> Server {
-        Server::bounded(change, LISTENERS_MAX, ending).await
-    }
-
-    /// One that lets so many clients listen.
-    pub async fn listening(listeners_max: usize) -> Server {
-        let ending = Ending::at_once(CancellationToken::new());
-        Server::bounded(|_| {}, listeners_max, ending).await
-    }
-
-    async fn bounded(
-        change: impl FnOnce(&mut ServiceConfig),
-        listeners_max: usize,
-        ending: Ending,
-    ) -> Server {
         clock::steady();
         open_files::raise_limit();
         let mut config = ServiceConfig::default();
@@ -80,8 +66,9 @@ impl Server {
         config.http.allowed_origins = vec!["https://app.example.com".to_owned()];
         change(&mut config);
         let config = Arc::new(config);
-        let socket = net::bind("127.0.0.1:0".parse().unwrap(), 1024, 0).unwrap();
-        let tcp_socket = net::bind("127.0.0.1:0".parse().unwrap(), 1024, 0).unwrap();
+        let bind =
+            || net::bind(([127, 0, 0, 1], 0).into(), 1024, config.connections.socket_buffer_bytes).unwrap();
+        let (socket, tcp_socket) = (bind(), bind());
         let (address, tcp) = (socket.local_addr().unwrap(), tcp_socket.local_addr().unwrap());
         let fake = Fake::new();
         let stop = ending.drain.clone();
@@ -110,7 +97,6 @@ impl Server {
             server_info: raw(&json!({ "name": "test", "version": "1" })),
             node_id: 7,
             config: config.clone(),
-            listeners_max,
             drain: ending.state.clone(),
             stop: stop.clone(),
         });

@@ -62,7 +62,7 @@ async fn a_thousand_large_descriptions_keep_no_more_than_the_budget() {
 }
 
 #[tokio::test]
-async fn a_client_with_a_stream_in_each_session_gets_no_subscriptions_beyond_the_budget() {
+async fn a_client_with_a_stream_in_each_session_gets_no_subscriptions_beyond_half_of_the_budget() {
     let server = Server::with(|config| config.session.bytes_max = 65_536).await;
     let session = server.session().await;
     let mut stream = server.wire().await;
@@ -80,9 +80,10 @@ async fn a_client_with_a_stream_in_each_session_gets_no_subscriptions_beyond_the
         }
     }
     let (number, reply) = refused.expect("no end to subscriptions");
-    assert_eq!((number, reply.error().1), (8, 50_308), "{reply:?}");
+    assert_eq!((number, reply.error().1), (2, 42_910), "{reply:?}");
     assert!(reply.body.contains("session.bytes_max"), "{reply:?}");
-    assert_eq!(server.recorder.metrics().by_label(Metric::MessagesRefused)["session_bytes_full"], 1);
+    assert_eq!(server.recorder.metrics().by_label(Metric::MessagesRefused)["subscriptions_full"], 1);
+    server.session().await;
 }
 
 #[tokio::test]

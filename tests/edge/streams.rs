@@ -347,6 +347,6 @@ async fn a_client_that_does_not_read_bounds_what_is_kept_for_it() {
     // stream are dropped.
     server.fake.gate.add_permits(1);
     server.fake.until_finished(1).await;
-    assert!(sessions.kept_bytes() <= 64 * 1024, "{} bytes are kept", sessions.kept_bytes());
+    until("little is kept", || sessions.kept_bytes() <= 64 * 1024).await;
     drop(wire);
 }

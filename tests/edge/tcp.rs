@@ -107,3 +107,18 @@ async fn a_line_that_drips_in_ends_the_connection() {
     };
     in_time("the end", dripping).await;
 }
+
+#[tokio::test]
+async fn an_empty_line_starts_no_time_limit_and_an_unfinished_one_does_also_in_a_session() {
+    let server = Server::with(|config| config.http.header_timeout_ms = 50).await;
+    for first in [request(1, "ping", &json!({})), initialize("2025-11-25")] {
+        let mut stream = TcpStream::connect(server.tcp).await.unwrap();
+        for part in [&first, "\n\n", "\r\n", &request(2, "ping", &json!({})), "\n{"] {
+            let part = if part.ends_with('}') { format!("{part}\n") } else { part.to_owned() };
+            stream.write_all(part.as_bytes()).await.unwrap();
+            tokio::time::sleep(Duration::from_millis(200)).await;
+        }
+        let all = read(stream).await;
+        assert!(all[1]["id"] == 2 && all[2].to_string().contains("http.header_timeout_ms"), "{all:?}");
+    }
+}

@@ -31,7 +31,10 @@ pub enum Age {
 
 pub const ALL: [Transport; 4] = [Transport::Http, Transport::Tcp, Transport::WebSocket, Transport::Sse];
 
-/// A client, whatever carries its messages.
+/// The transports whose connection carries many messages.
+pub const STAYING: [Transport; 3] = [Transport::Tcp, Transport::WebSocket, Transport::Sse];
+
+/// A client, whatever carries its messages. It reads its connection only as far as the test takes messages.
 pub struct Client {
     age: Age,
     transport: Transport,
@@ -51,7 +54,7 @@ impl Client {
     }
 
     pub fn without_session(server: &Server, transport: Transport, age: Age) -> Client {
-        let ((write, messages), (replies, read)) = (mpsc::channel(99), mpsc::channel(99));
+        let ((write, messages), (replies, read)) = (mpsc::channel(2_000), mpsc::channel(1));
         match transport {
             Transport::Http => drop(tokio::spawn(by_http(server.address, messages, replies))),
             Transport::Tcp => drop(tokio::spawn(by_tcp(server.tcp, messages, replies))),
@@ -74,12 +77,13 @@ impl Client {
     }
 
     /// Sends a request and returns its id.
-    fn send(&mut self, method: &str, mut params: Value) -> u64 {
+    pub fn send(&mut self, method: &str, mut params: Value) -> u64 {
         self.next += 1;
         if self.age == Age::Modern {
             let capabilities = json!({ "elicitation": {} });
             params["_meta"] = json!({ "io.modelcontextprotocol/protocolVersion": "2026-07-28",
-                "io.modelcontextprotocol/clientCapabilities": capabilities });
+                "io.modelcontextprotocol/clientCapabilities": capabilities,
+                "io.modelcontextprotocol/logLevel": "info" });
         }
         let message = json!({ "jsonrpc": "2.0", "id": self.next, "method": method, "params": params });
         self.write.try_send(message).unwrap();
@@ -159,6 +163,7 @@ async fn by_tcp(address: SocketAddr, mut messages: mpsc::Receiver<Value>, replie
     let mut lines = BufReader::new(read).lines();
     loop {
         tokio::select! {
+            biased;
             message = messages.recv() => match message {
                 Some(message) => write.write_all(format!("{message}\n").as_bytes()).await.unwrap(),
                 None => return,
@@ -180,13 +185,14 @@ async fn by_websocket(
     let (mut socket, _) = client_async("ws://localhost/mcp/ws", stream).await.unwrap();
     loop {
         tokio::select! {
+            biased;
             message = messages.recv() => match message {
                 Some(message) => socket.send(message.to_string().into()).await.unwrap(),
                 None => return,
             },
             received = socket.next() => match received {
                 Some(Ok(Message::Text(text))) => {
-                    replies.send(serde_json::from_str(&text).unwrap()).await.unwrap();
+                    drop(replies.send(serde_json::from_str(&text).unwrap()).await);
                 }
                 Some(Ok(_)) => {}
                 _ => return,
@@ -196,21 +202,23 @@ async fn by_websocket(
 }
 
 async fn by_sse(address: SocketAddr, mut messages: mpsc::Receiver<Value>, replies: mpsc::Sender<Value>) {
-    let (mut stream, mut posts) = (Wire::connect(address).await, Wire::connect(address).await);
+    let mut stream = Wire::connect(address).await;
     stream.send("GET /mcp/sse HTTP/1.1\r\nhost: localhost\r\naccept: text/event-stream\r\n\r\n").await;
     stream.stream().await;
     let path = stream.message().await.unwrap().data.unwrap();
     loop {
         tokio::select! {
+            biased;
             message = messages.recv() => {
                 let Some(message) = message else { return };
                 let (body, kind) = (message.to_string(), "content-type: application/json");
                 let head = format!("POST {path} HTTP/1.1\r\nhost: localhost\r\n{kind}\r\ncontent-length");
+                let mut posts = Wire::connect(address).await;
                 posts.send(&format!("{head}: {}\r\n\r\n{body}", body.len())).await;
                 assert_eq!(posts.reply().await.status, 202);
             }
             event = stream.message() => match event {
-                Some(event) => replies.send(event.json()).await.unwrap(),
+                Some(event) => drop(replies.send(event.json()).await),
                 None => return,
             },
         }

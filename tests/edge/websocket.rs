@@ -157,3 +157,26 @@ async fn a_websocket_takes_a_slot_and_foreign_pages_get_none() {
     assert_eq!(get("/mcp/ws", "").await, 426);
     assert_eq!(get("/mcp/ws", "origin: https://evil.example.com\r\n").await, 403);
 }
+
+#[tokio::test]
+async fn small_fragments_count_together_and_control_frames_do_not_extend_their_time() {
+    const PONG: u8 = 10;
+    let server = Server::with(|config| config.http.header_timeout_ms = 300).await;
+    let requests = &server.edge.pipeline().memory().requests;
+    let mut socket = Socket::open(&server).await;
+    socket.send(LAST | TEXT, initialize("2025-11-25").as_bytes()).await;
+    socket.next().await;
+    for at in 0..20 {
+        socket.send(u8::from(at == 0), &[b' '; 1_000]).await;
+        socket.send(LAST | PONG, b"").await;
+    }
+    until("the fragments are charged", || requests.used() >= 20_000).await;
+    let pongs = async {
+        while requests.used() > 0 {
+            socket.send(LAST | PONG, b"").await;
+            tokio::time::sleep(std::time::Duration::from_millis(50)).await;
+        }
+    };
+    in_time("the end", pongs).await;
+    assert_eq!(socket.closed().await, 1008);
+}

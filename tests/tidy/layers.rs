@@ -17,6 +17,7 @@ const ROWS: &[&[&str]] = &[
     &["net", "router", "upstream"],
     &["admission", "session", "monitor"],
     &["api", "mcp"],
+    &["memory"],
     &["auth"],
     &["config", "telemetry"],
     &["util"],

@@ -293,3 +293,26 @@ async fn a_modern_client_has_a_child_of_its_own_for_each_call_where_sessions_hav
     assert_eq!(upstreams.health()[0].sessions, 0);
     upstreams.stop().await;
 }
+
+#[tokio::test]
+async fn an_input_request_whose_user_has_left_gives_way_to_another_client_of_a_shared_process() {
+    for (gone, era) in ERAS.into_iter().flat_map(|gone| ERAS.map(|era| (gone, era))) {
+        clock::steady();
+        let mut options = fake("up", &["--eras", "legacy"]);
+        options.gateway.shared_input_ms = 200;
+        let (upstreams, provider) = start_one(options);
+        let (was_asked, asked) = tokio::sync::watch::channel(false);
+        let silent = client(gone).responding(move |_| was_asked.send(true).ok().and(None));
+        let others = async {
+            eventually("the first client is asked", || *asked.borrow()).await;
+            let early = clock::stopped(client(Era::Legacy).call(&provider, "ask", "{}")).await.result();
+            assert!(early["refused"].is_object(), "the first user may still respond: {early}");
+            tokio::time::sleep(Duration::from_millis(200)).await;
+            client(era).call(&provider, "ask", "{}").await.result()
+        };
+        let (_, late) = tokio::join!(silent.call(&provider, "ask", "{}"), others);
+        assert_eq!(late["answered"]["content"]["name"], "Ada", "{gone:?} {era:?}: {late}");
+        assert_eq!(upstreams.health()[0].in_flight, 0, "a suspended call that has ended holds no permit");
+        upstreams.stop().await;
+    }
+}

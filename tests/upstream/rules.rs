@@ -8,9 +8,7 @@ use std::time::Duration;
 use erlmcp::auth;
 use erlmcp::config::ServiceConfig;
 use erlmcp::mcp::{Provider, RELATED_TASK, raw};
-use erlmcp::pipeline::{
-    Connection, LISTENERS_MAX, Pipeline, PipelineOptions, Reply, RequestContext, Snapshot, Transport,
-};
+use erlmcp::pipeline::{Connection, Pipeline, PipelineOptions, Reply, RequestContext, Snapshot, Transport};
 use erlmcp::router::{Router, TaskKey};
 use erlmcp::upstream::Upstreams;
 use erlmcp::util::clock::monotonic_ms;
@@ -63,7 +61,6 @@ impl Node {
             server_info: raw(&json!({ "name": "test", "version": "1" })),
             node_id: 1,
             config: Arc::new(config),
-            listeners_max: LISTENERS_MAX,
             drain: Default::default(),
             stop: stop.clone(),
             budget: Default::default(),
@@ -93,7 +90,10 @@ impl Node {
     async fn send(&self, from: &RequestContext, method: &str, params: &str) -> Reply {
         let id = self.ids.fetch_add(1, Ordering::Relaxed);
         let text = format!(r#"{{"jsonrpc":"2.0","id":{id},"method":"{method}","params":{params}}}"#);
-        self.pipeline.receive(text.into(), from, Connection::default()).await
+        match self.pipeline.receive(text.into(), from, Connection::default()).await {
+            Reply::Delayed(refusal) => refusal.await,
+            reply => reply,
+        }
     }
 
     async fn ask(&self, from: &RequestContext, method: &str, params: &str) -> Value {

@@ -329,11 +329,11 @@ impl Client {
 
     pub fn notify_with(&self, provider: &Arc<dyn Provider>, method: &str, params: &str) {
         let params = serde_json::from_str(params).unwrap();
-        provider.notify(&Notification { method: method.into(), params }, &self.caller);
+        provider.notify(&Notification { method: method.into(), params, charge: None }, &self.caller);
     }
 
     pub fn notify(&self, provider: &Arc<dyn Provider>, method: &str) {
-        let notification = Notification { method: method.into(), params: RawObject::new() };
+        let notification = Notification { method: method.into(), params: RawObject::new(), charge: None };
         provider.notify(&notification, &self.caller);
     }
 }

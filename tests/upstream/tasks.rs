@@ -9,7 +9,7 @@ use erlmcp::config::ServiceConfig;
 use erlmcp::mcp::{Era, raw};
 use erlmcp::monitor::Recorder;
 use erlmcp::net::{self, Ending, Listener, ListenerOptions};
-use erlmcp::pipeline::{LISTENERS_MAX, Pipeline, PipelineOptions, Snapshot};
+use erlmcp::pipeline::{Pipeline, PipelineOptions, Snapshot};
 use erlmcp::router::{Router, TaskKey};
 use erlmcp::transport::{HttpProtocol, HttpService};
 use erlmcp::upstream::{UpstreamOptions, Upstreams};
@@ -49,7 +49,6 @@ impl Node {
             server_info: raw(&json!({ "name": "test", "version": "1" })),
             node_id: 7,
             config: config.clone(),
-            listeners_max: LISTENERS_MAX,
             drain: DrainState::default(),
             stop: stop.clone(),
         });

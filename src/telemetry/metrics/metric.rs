@@ -137,6 +137,10 @@ metrics! {
         SessionsOpened: Counter = "erlmcp_sessions_opened";
         /// Sessions that were evicted
         SessionsEvicted: Counter = "erlmcp_sessions_evicted";
+        /// Memory charged to clients, by budget: requests, responses, sessions or listeners
+        ClientMemory: Gauge by "budget" = "erlmcp_client_memory_bytes";
+        /// Notifications dropped because their clients read too slowly
+        NotificationsDropped: Counter = "erlmcp_notifications_dropped";
     }
     /// Upstream servers
     Upstreams {

@@ -23,7 +23,7 @@ fn with_params(request: &Request, params: RawObject) -> Request {
         id: request.id.clone(),
         method: request.method.clone(),
         params,
-        meta: Meta { progress_token, span, ..Meta::default() },
+        meta: Meta { progress_token, span, charge: request.meta.charge.clone(), ..Meta::default() },
     }
 }
 

@@ -51,6 +51,8 @@ async fn converse(
 ) -> Result<RawJson, Failure> {
     let (as_modern, mut translated) = (to_modern::caller(caller), to_modern::request(request, caller));
     let (mut rounds, mut delay) = (0, BACKOFF);
+    // The responses carry their charge, so they are kept as long as their copy in the request.
+    let mut responses;
     loop {
         let response = client.call(&translated, &as_modern, responder, permit.clone()).await;
         let result = response.map_err(|failure| to_modern::failure(request, failure))?;
@@ -74,7 +76,7 @@ async fn converse(
             let response = ask(server_request, caller, responder).await?;
             Ok::<_, Failure>((key, response))
         });
-        let mut responses = RawObject::new();
+        responses = RawObject::new();
         for (key, (response, page)) in try_join_all(replies).await? {
             responses.set(key, response);
             pages.extend(page);

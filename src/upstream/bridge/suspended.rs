@@ -1,23 +1,29 @@
 //! Calls of modern clients at legacy upstreams that ask something.
 //!
 //! Such an upstream asks in the middle of a call, and waits. A modern client gets the input requests as the
-//! result of its request, and sends it again with the responses. Meanwhile the call is suspended here.
+//! result of its request, and sends it again with the responses. Meanwhile the call is suspended here:
+//! it goes on in a task, with its time limits, and all that it holds is charged to its client.
 
+use std::collections::hash_map::Entry;
 use std::collections::{BTreeMap, HashMap};
+use std::future::poll_fn;
 use std::pin::Pin;
-use std::sync::{Arc, Weak};
+use std::sync::Arc;
 use std::time::Duration;
 
 use parking_lot::Mutex;
-use serde_json::{Value, json};
+use tokio::sync::oneshot;
 use tokio::time::Instant;
 use tokio_util::sync::{CancellationToken, DropGuard};
-use tokio_util::task::{AbortOnDropHandle, TaskTracker};
+use tokio_util::task::TaskTracker;
 
+use crate::auth::Principal;
 use crate::mcp::{
-    Caller, INPUT_REQUIRED, Id, Message, Method, Outbound, Outbox, RawJson, RawObject, Request,
-    RequestStates, Responder, Response, ServerRequests, code, parse, raw,
+    Caller, INPUT_REQUIRED, Id, JsonDigest, Message, Method, Outbound, Outbox, RawJson, RawObject, Request,
+    RequestStates, Responder, Response, ServerRequests, is_notification, parse, raw,
 };
+use crate::memory::{Charge, Eviction};
+use crate::upstream::client::unanswered;
 use crate::upstream::failure::Failure;
 
 use super::to_legacy::outcome;
@@ -26,6 +32,10 @@ use super::to_legacy::outcome;
 const GATHERING: Duration = Duration::from_millis(20);
 /// Time for an upstream to end a call whose client did not come back.
 const ENDING: Duration = Duration::from_secs(1);
+/// Bytes of notifications that wait for the client; further ones are dropped.
+const NOTIFICATIONS_BYTES_MAX: usize = 64 * 1024;
+/// Bytes that a suspended call takes beside its request and the messages of its upstream.
+const SUSPENDED_BYTES: usize = 8 * 1024;
 
 type Outcome = Result<RawJson, Failure>;
 
@@ -34,10 +44,16 @@ pub(in crate::upstream) struct SuspendedCalls {
     states: RequestStates,
     /// Time for a client to send its responses.
     input_timeout: Duration,
-    calls: Mutex<HashMap<String, SuspendedCall>>,
+    calls: Mutex<HashMap<String, Claim>>,
     tasks: TaskTracker,
     stop: CancellationToken,
 }
+
+/// The request that a client must send again: its sender, its method and its params.
+type Repeated = (Principal, Method, JsonDigest);
+
+/// The request for a suspended call, and the channel through which its task is asked for it.
+type Claim = (Repeated, oneshot::Sender<oneshot::Sender<SuspendedCall>>);
 
 /// A call that can ask its client.
 struct SuspendedCall {
@@ -46,12 +62,11 @@ struct SuspendedCall {
     server_requests: Arc<ServerRequests>,
     /// Input requests without a response, by their id.
     open: BTreeMap<String, Request>,
-    /// The client must send the same request again.
-    asked_by: crate::auth::Principal,
-    method: Method,
-    params: Value,
-    /// Ends it if the client does not come back.
-    expiry: Option<AbortOnDropHandle<()>>,
+    /// Messages that arrived while it was suspended, and its outcome if it ended then.
+    kept: Vec<Outbound>,
+    outcome: Option<Outcome>,
+    /// That of its request.
+    charge: Option<Arc<Charge>>,
     _cancel: DropGuard,
 }
 
@@ -90,13 +105,12 @@ impl SuspendedCalls {
             messages,
             server_requests,
             open: BTreeMap::new(),
-            asked_by: caller.principal.clone(),
-            method: request.method.clone(),
-            params: repeated(&request.params),
-            expiry: None,
+            kept: Vec::new(),
+            outcome: None,
+            charge: request.meta.charge.clone(),
             _cancel: cancelled.drop_guard(),
         };
-        outcome(request, caller, self.go_on(call, responder).await)
+        outcome(request, caller, self.go_on(call, || repeated(request, caller), responder).await)
     }
 
     /// Goes on with the call of `state`, with the responses in `request`.
@@ -110,75 +124,111 @@ impl SuspendedCalls {
         caller: &Caller,
         responder: &Responder,
     ) -> Outcome {
-        let params = repeated(&request.params);
-        let found = {
-            let mut calls = self.calls.lock();
-            let is_same = calls.get(state).is_some_and(|call| {
-                (&call.asked_by, &call.method, &call.params) == (&caller.principal, &request.method, &params)
-            });
-            if is_same { calls.remove(state) } else { None }
-        };
-        let mut call = found.ok_or_else(|| Failure::Refused(RequestStates::refusal()))?;
-        call.expiry = None;
+        let (repeated, (reply, handed_over)) = (repeated(request, caller), oneshot::channel());
+        if let Entry::Occupied(claim) = self.calls.lock().entry(state.to_owned())
+            && claim.get().0 == repeated
+        {
+            let _ = claim.remove().1.send(reply);
+        } else {
+            drop(reply);
+        }
+        let mut call = handed_over.await.map_err(|_| Failure::Refused(RequestStates::refusal()))?;
         let responses = request.params.object("inputResponses").unwrap_or_default();
         for (id, response) in responses.iter() {
             if call.open.remove(id).is_some() {
                 call.respond(id, Ok(response.to_owned()));
             }
         }
-        outcome(request, caller, self.go_on(call, responder).await)
+        outcome(request, caller, self.go_on(call, || repeated, responder).await)
     }
 
     /// Runs a call to its end, or until the client has to respond.
-    async fn go_on(self: &Arc<SuspendedCalls>, mut call: SuspendedCall, responder: &Responder) -> Outcome {
+    async fn go_on(
+        self: &Arc<SuspendedCalls>,
+        mut call: SuspendedCall,
+        repeated: impl FnOnce() -> Repeated,
+        responder: &Responder,
+    ) -> Outcome {
         if let Some(outcome) = call.run(responder).await? {
             return outcome;
         }
-        let input_requests = call.open.iter().map(|(id, input_request)| {
-            let mut members = json!({ "method": input_request.method.as_str() });
+        let mut input_requests = RawObject::new();
+        for (id, input_request) in &call.open {
+            let mut members = RawObject::one("method", input_request.method.as_str());
             if !input_request.params.is_empty() {
-                members["params"] = json!(input_request.params);
+                members.set("params", input_request.params.to_raw());
             }
-            (id.clone(), members)
-        });
-        let input_requests: serde_json::Map<String, Value> = input_requests.collect();
-        let state = self.states.mint();
-        let result = raw(
-            &json!({ "resultType": INPUT_REQUIRED, "inputRequests": input_requests, "requestState": state }),
-        );
-        let (suspended, input_timeout, stop, name) =
-            (Arc::downgrade(self), self.input_timeout, self.stop.clone(), state.clone());
-        // Locked, so that it is there when the time is over.
-        let mut calls = self.calls.lock();
-        let expiring = self.tasks.spawn(async move {
-            let _ = stop.run_until_cancelled(tokio::time::sleep(input_timeout)).await;
-            give_up(&suspended, &name).await;
-        });
-        call.expiry = Some(AbortOnDropHandle::new(expiring));
-        calls.insert(state, call);
+            input_requests.set(id, members.to_raw());
+        }
+        let (state, mut result) = (self.states.mint(), RawObject::one("resultType", INPUT_REQUIRED));
+        result.set("inputRequests", input_requests.to_raw());
+        result.set("requestState", raw(&state));
+        let (result, (claim, claimed)) = (result.to_raw(), oneshot::channel());
+        self.calls.lock().insert(state.clone(), (repeated(), claim));
+        self.tasks.spawn(self.clone().suspend(state, call, result.get().len(), claimed));
         Ok(result)
     }
-}
 
-/// Ends a call whose client did not come back.
-async fn give_up(suspended: &Weak<SuspendedCalls>, state: &str) {
-    let call = suspended.upgrade().and_then(|suspended| suspended.calls.lock().remove(state));
-    let Some(mut call) = call else { return };
-    // Otherwise this task would end itself.
-    let _ = call.expiry.take().map(AbortOnDropHandle::detach);
-    for (id, input_request) in std::mem::take(&mut call.open) {
-        let response = match input_request.method {
-            Method::CreateElicitation => Ok(raw(&json!({ "action": "cancel" }))),
-            _ => Err(raw(&json!({ "code": code::INTERNAL, "message": "the client gave no response" }))),
-        };
-        call.respond(&id, response);
+    /// Runs `call`, whose input requests have `bytes` bytes, until its client comes back or it is given up.
+    async fn suspend(
+        self: Arc<SuspendedCalls>,
+        state: String,
+        mut call: SuspendedCall,
+        bytes: usize,
+        claimed: oneshot::Receiver<oneshot::Sender<SuspendedCall>>,
+    ) {
+        tokio::select! {
+            biased;
+            Ok(reply) = claimed => return drop(reply.send(call)),
+            () = call.run_alone(bytes) => {}
+            () = tokio::time::sleep(self.input_timeout) => {}
+            () = self.stop.cancelled() => {}
+        }
+        self.calls.lock().remove(&state);
+        call.give_up().await;
     }
-    let SuspendedCall { work, mut messages, .. } = call;
-    let unheard = async { while messages.recv().await.is_some() {} };
-    let _ = tokio::time::timeout(ENDING, async { tokio::join!(work, unheard) }).await;
 }
 
 impl SuspendedCall {
+    /// Runs without its client, and keeps its messages. Returns if their memory is needed.
+    async fn run_alone(&mut self, asked_bytes: usize) {
+        let (eviction, mut bytes, mut notified) =
+            (Arc::<Eviction>::default(), SUSPENDED_BYTES + asked_bytes, 0);
+        let loan = self.charge.as_ref().and_then(|it| it.lend_beside(bytes, Arc::downgrade(&eviction) as _));
+        loop {
+            bytes += tokio::select! {
+                biased;
+                () = poll_fn(|cx| eviction.poll(cx)) => return,
+                Some(message) = self.messages.recv() => {
+                    let Outbound::Message(text) = &message else { continue };
+                    let size = text.len();
+                    if is_notification(text) {
+                        notified += size;
+                        if notified > NOTIFICATIONS_BYTES_MAX {
+                            continue;
+                        }
+                    }
+                    self.kept.push(message);
+                    size
+                }
+                outcome = &mut self.work, if self.outcome.is_none() => size_of_outcome(self.outcome.insert(outcome)),
+            };
+            loan.iter().for_each(|loan| loan.grow_to(bytes));
+        }
+    }
+
+    /// Ends a call whose client did not come back.
+    async fn give_up(mut self) {
+        for (id, input_request) in std::mem::take(&mut self.open) {
+            self.respond(&id, unanswered(&input_request.method));
+        }
+        let SuspendedCall { work, mut messages, outcome: None, .. } = self else { return };
+        let _ = tokio::time::timeout(ENDING, async {
+            tokio::join!(work, async { while messages.recv().await.is_some() {} })
+        })
+        .await;
+    }
+
     fn respond(&self, id: &str, outcome: Result<RawJson, RawJson>) {
         // The upstream may have withdrawn its input request.
         let _ = self.server_requests.deliver(Response { id: Some(Id::from_text(id)), outcome });
@@ -186,6 +236,12 @@ impl SuspendedCall {
 
     /// Runs until it has ended, or until input requests wait for the client (`None`).
     async fn run(&mut self, responder: &Responder) -> Result<Option<Outcome>, Failure> {
+        for message in std::mem::take(&mut self.kept) {
+            self.take(message, responder).await?;
+        }
+        if let Some(outcome) = self.outcome.take() {
+            return Ok(Some(outcome));
+        }
         let mut gathered = Instant::now() + GATHERING;
         loop {
             self.open.retain(|id, _| self.server_requests.is_open(&Id::from_text(id)));
@@ -230,10 +286,19 @@ impl SuspendedCall {
     }
 }
 
-/// The params that a client repeats when it responds.
-fn repeated(params: &RawObject) -> Value {
-    let repeated =
-        params.iter().filter(|(name, _)| !["_meta", "inputResponses", "requestState"].contains(name));
-    let read = |value: &RawJson| serde_json::from_str(value.get()).unwrap_or_default();
-    Value::Object(repeated.map(|(name, value)| (name.to_owned(), read(value))).collect())
+fn size_of_outcome(outcome: &Outcome) -> usize {
+    match outcome {
+        Ok(result) => result.get().len(),
+        Err(Failure::Refused(error)) => {
+            2 * error.message.len() + error.data.as_ref().map_or(0, |data| data.get().len())
+        }
+        Err(_) => 0,
+    }
+}
+
+/// What a client repeats when it responds.
+fn repeated(request: &Request, caller: &Caller) -> Repeated {
+    let params =
+        request.params.iter().filter(|(name, _)| !["_meta", "inputResponses", "requestState"].contains(name));
+    (caller.principal.clone(), request.method.clone(), JsonDigest::of_members(params))
 }

@@ -18,6 +18,7 @@ use crate::mcp::{
     Caller, Era, Id, Message, Method, Notification, RawJson, RawObject, Request, Responder, Response,
     encode_call, raw,
 };
+use crate::memory::Charge;
 use crate::telemetry::metrics::OTHER;
 use crate::upstream::failure::Failure;
 use crate::upstream::permits::RequestPermit;
@@ -85,11 +86,14 @@ impl McpClient {
         let silence = Duration::from_millis(self.state.options.upstream.timeout_ms);
         let (sender, mut inbox) =
             self.is_spoken_of(era).then(|| inbox(request.meta.progress_token.clone())).unzip();
+        if self.requests().turns.has_open() && responder.accepts_requests() {
+            Box::pin(self.requests().turns.make_way(request, &owner, &self.state)).await;
+        }
         let mut pending = self.begin(era, owner.clone(), sender, Some(permit))?;
         pending.is_cancelled = true;
         let message = encoded(pending.id, request);
         let mut replies = self.send_introduced(message, request, era);
-        let mut forwarder = Forwarder::new(caller, responder, self);
+        let mut forwarder = Forwarder::new(request, caller, responder, self);
         let outcome = loop {
             let (is_asked, shared) =
                 (responder.awaits_input(), forwarder.awaits_input() || responder.awaits_input());
@@ -167,7 +171,7 @@ impl McpClient {
             self.server_requests.wait().await;
         };
         if tokio::time::timeout(INTRODUCTION_MAX, responded).await.is_err() {
-            // The client may have answered just now: a suspended call does not see the time pass.
+            // The client may have responded just now.
             tokio::time::sleep(APPLYING).await;
         }
     }
@@ -282,9 +286,9 @@ impl McpClient {
         request: &Request,
         pending: &PendingRequest,
     ) -> Own {
-        let Notification { method, mut params } = notification;
+        let Notification { method, mut params, charge } = notification;
         if method.is_list_change() || method == Method::ResourceUpdated {
-            self.sink.on_notification(Notification { method, params });
+            self.sink.on_notification(Notification { method, params, charge });
             return Own::Nothing;
         }
         if method == Method::Cancelled {
@@ -326,7 +330,17 @@ enum Own {
 /// `request` under our id, with our token instead of the client's.
 fn encoded(id: u64, request: &Request) -> Bytes {
     let retokened = request.meta.progress_token.as_ref().map(|_| retokened(&request.params, raw(&id)));
-    encode_call(&Id::from_number(id), &request.method, retokened.as_ref().unwrap_or(&request.params))
+    let message =
+        encode_call(&Id::from_number(id), &request.method, retokened.as_ref().unwrap_or(&request.params));
+    charged(request.meta.charge.as_deref(), message)
+}
+
+/// The copy of a client's message for an upstream, which may wait there longer than the client does.
+pub(super) fn charged(charge: Option<&Charge>, copy: Bytes) -> Bytes {
+    match charge {
+        Some(charge) => charge.of_copy(copy),
+        None => copy,
+    }
 }
 
 /// Whether this is the response to our request `id`, on its own stream.

@@ -13,16 +13,21 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use futures_util::StreamExt;
+use futures_util::future::OptionFuture;
 use futures_util::stream::FuturesUnordered;
-use tokio_util::sync::CancellationToken;
+use serde_json::json;
+use tokio_util::sync::{CancellationToken, DropGuard};
 use tokio_util::task::task_tracker::TaskTrackerToken;
 
 use crate::mcp::{
     Caller, Era, Id, LogLevel, Meta, Method, RawJson, RawObject, Request, Responder, RpcError, ServerRequest,
-    ServerRequestError, code, encode_error, encode_result,
+    ServerRequestError, code, encode_error, encode_result, raw,
 };
 use crate::upstream::failure::Failure;
 
+use super::call::charged;
+use super::input_turns::Turn;
+use super::request_table::RequestOwner;
 use super::{McpClient, progress_tokens};
 
 /// Most open server requests of one request to its client.
@@ -76,21 +81,25 @@ impl Inbound {
 
 /// Forwarder of one running request.
 pub(super) struct Forwarder<'a> {
+    request: &'a Request,
     caller: &'a Caller,
     responder: &'a Responder,
     client: &'a Arc<McpClient>,
     /// Made with the first server request.
     tasks: Option<FuturesUnordered<Task<'a>>>,
     open: HashMap<Id, CancellationToken>,
+    /// Made with the first server request of a shared process.
+    turn: Option<(Arc<Turn>, DropGuard)>,
 }
 
 impl<'a> Forwarder<'a> {
     pub(super) fn new(
+        request: &'a Request,
         caller: &'a Caller,
         responder: &'a Responder,
         client: &'a Arc<McpClient>,
     ) -> Forwarder<'a> {
-        Forwarder { caller, responder, client, tasks: None, open: HashMap::new() }
+        Forwarder { request, caller, responder, client, tasks: None, open: HashMap::new(), turn: None }
     }
 
     /// Whether a server request to the client is open.
@@ -115,7 +124,7 @@ impl<'a> Forwarder<'a> {
         }
     }
 
-    /// Passes one message on. Waits while the client's link is full.
+    /// Passes one message on.
     ///
     /// # Errors
     /// The client no longer reads, or has not declared what the upstream asks for.
@@ -172,7 +181,10 @@ impl<'a> Forwarder<'a> {
         self.open.insert(id.clone(), cancelled.clone());
         let (method, params) = client.server_request(self.caller, request);
         // Where the connection belongs to the client's session, the server request outlives the call.
-        let is_own = client.sink.caller().is_some();
+        let (is_own, charge) = (client.sink.caller().is_some(), self.request.meta.charge.as_deref());
+        let begin = || client.requests().turns.begin(self.request, RequestOwner::of(self.caller));
+        let turn =
+            (!is_own && client.has_one_stream()).then(|| self.turn.get_or_insert_with(begin).0.over.clone());
         self.tasks.get_or_insert_default().push(Box::pin(async move {
             let _open = open;
             let response = if is_own {
@@ -185,11 +197,13 @@ impl<'a> Forwarder<'a> {
                 }
             } else {
                 tokio::select! {
+                    biased;
+                    Some(()) = OptionFuture::from(turn.map(CancellationToken::cancelled_owned)) => client.give_way(&method),
                     response = responder.ask(&method, params.as_ref()) => response,
                     () = cancelled.cancelled() => return id,
                 }
             };
-            let _ = client.transport.send(encode_response(&id, response)).await;
+            let _ = client.transport.send(charged(charge, encode_response(&id, &response))).await;
             id
         }));
     }
@@ -201,6 +215,15 @@ impl McpClient {
         let params = self.state.expose(caller, &request.method, request.params);
         let params = progress_tokens::expose(self.state.name(), params);
         (request.method, (!params.is_empty()).then(|| params.to_raw()))
+    }
+
+    /// The response to an input request that has to give way to another client.
+    fn give_way(&self, method: &Method) -> Result<RawJson, ServerRequestError> {
+        tracing::info!(
+            upstream = self.state.name(),
+            "cancelled an input request that kept other clients from being asked (gateway.shared_input_ms)"
+        );
+        unanswered(method).map_err(ServerRequestError::Refused)
     }
 
     /// Passes the response to `server_request` on to the upstream, under its own `id`, whenever it comes.
@@ -218,15 +241,23 @@ impl McpClient {
                 () = cancelled.cancelled() => return,
                 () = client.closed.cancelled() => return,
             };
-            let _ = client.transport.send(encode_response(&id, response)).await;
+            let _ = client.transport.send(encode_response(&id, &response)).await;
             tokio::time::sleep(APPLYING).await;
         });
     }
 }
 
-fn encode_response(id: &Id, response: Result<RawJson, ServerRequestError>) -> Bytes {
+/// The result or the error for an input request whose client does not respond.
+pub(in crate::upstream) fn unanswered(method: &Method) -> Result<RawJson, RawJson> {
+    match method {
+        Method::CreateElicitation => Ok(raw(&json!({ "action": "cancel" }))),
+        _ => Err(raw(&json!({ "code": code::INTERNAL, "message": "the client gave no response" }))),
+    }
+}
+
+fn encode_response(id: &Id, response: &Result<RawJson, ServerRequestError>) -> Bytes {
     match response {
-        Ok(result) => encode_result(id, &result),
+        Ok(result) => encode_result(id, result),
         Err(ServerRequestError::Refused(error)) => {
             let error = error.get();
             Bytes::from(format!(r#"{{"jsonrpc":"2.0","id":{},"error":{error}}}"#, id.as_json()))

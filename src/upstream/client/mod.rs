@@ -10,6 +10,7 @@ mod elicitation_owners;
 mod forwarder;
 pub(super) mod handshake;
 mod inbox;
+mod input_turns;
 mod numbers;
 mod open_tasks;
 mod pending_request;
@@ -37,7 +38,7 @@ use super::failure::{Failure, HttpRefusal, too_long};
 use super::transport::{Connection, Incoming, IncomingStream, Transport};
 use super::upstream_state::UpstreamState;
 
-pub(super) use forwarder::{check_server_request, wants};
+pub(super) use forwarder::{check_server_request, unanswered, wants};
 pub(super) use request_table::RequestTable;
 
 /// After the connection is over, how long a child's last output is still read (and dropped), so that it is
@@ -235,7 +236,7 @@ impl McpClient {
     pub(super) fn notify(&self, notification: &Notification) {
         let params = (!notification.params.is_empty()).then(|| notification.params.to_raw());
         let message = crate::mcp::encode_notification(&notification.method, params.as_ref());
-        if !self.transport.notify(message) {
+        if !self.transport.notify(call::charged(notification.charge.as_deref(), message)) {
             self.state.counts.dropped.add(1);
         }
     }

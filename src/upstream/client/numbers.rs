@@ -36,7 +36,7 @@ pub(super) fn without_nan(message: &[u8]) -> Option<Vec<u8>> {
 pub(super) fn batch(bytes: Bytes) -> impl Iterator<Item = Bytes> {
     let mut all = Vec::new();
     if bytes.trim_ascii_start().starts_with(b"[") {
-        all = split_batch(bytes.clone()).unwrap_or_default();
+        all = split_batch(bytes.clone(), usize::MAX).unwrap_or_default();
     }
     let alone = all.is_empty().then_some(bytes);
     alone.into_iter().chain(all)

@@ -38,7 +38,7 @@ mod tests {
             let meta = expose.read::<RawObject>("_meta").unwrap().unwrap();
             let mut params = RawObject::new();
             params.set("progressToken", meta.get("progressToken").unwrap().to_owned());
-            let progress = Notification { method: Method::Progress, params };
+            let progress = Notification { method: Method::Progress, params, charge: None };
             let back = upstream_token("one", &progress).unwrap();
             assert_eq!(back.params.get("progressToken").unwrap().get(), token);
             assert!(upstream_token("on", &progress).is_none() && upstream_token("two", &progress).is_none());

@@ -18,6 +18,7 @@ use crate::upstream::permits::RequestPermit;
 
 use super::elicitation_owners::ElicitationOwners;
 use super::inbox::InboxSender;
+use super::input_turns::InputTurns;
 use super::open_tasks::OpenTasks;
 
 /// Response to a request: its result, or the reason why there is none.
@@ -45,7 +46,7 @@ impl RequestOwner {
     }
 
     /// Whether two different requests have the same reader.
-    fn is_one_with(&self, other: &RequestOwner) -> bool {
+    pub(super) fn is_one_with(&self, other: &RequestOwner) -> bool {
         match (self, other) {
             (RequestOwner::Session(one), RequestOwner::Session(other)) => one.key() == other.key(),
             _ => false,
@@ -116,6 +117,7 @@ impl TableState {
 pub(in crate::upstream) struct RequestTable {
     open: Mutex<TableState>,
     pub(super) elicitations: ElicitationOwners,
+    pub(super) turns: InputTurns,
 }
 
 impl RequestTable {

@@ -51,6 +51,7 @@ impl McpClient {
             Attribution::Nobody | Attribution::Gone if is_of_session => self.ask_session(server_request),
             attribution => {
                 self.state.unowned(&server_request.method);
+                self.requests().turns.end_overdue(&self.state, |_| true);
                 Some(self.refusal_of_request(&attribution))
             }
         }

@@ -274,7 +274,7 @@ impl SharedSink {
 
 impl NotificationSink for SharedSink {
     fn on_notification(&self, notification: Notification) {
-        let Notification { method, params } = notification;
+        let Notification { method, params, .. } = notification;
         if method == Method::ListenAcknowledged {
             self.acknowledged.send_replace(());
             return;
@@ -300,7 +300,7 @@ impl NotificationSink for SessionSink {
     }
 
     fn on_notification(&self, notification: Notification) {
-        let Notification { method, params } = notification;
+        let Notification { method, params, .. } = notification;
         // The lists shown are those of the shared connection, and they may well have the same news.
         if method.is_list_change() {
             self.changes.note_announced(&method);

@@ -139,7 +139,7 @@ impl SessionConnections {
         }
         let slot = Arc::new(self.slot(caller, session, method)?);
         let uri = request.params.text("uri").filter(|_| *method == Method::ResourcesSubscribe);
-        let subscription = uri.and_then(|uri| slot.subscriptions.hold(&uri));
+        let subscription = uri.and_then(|uri| slot.subscriptions.hold(&uri, caller.key(), 100).ok());
         let mut response = Err(Failure::SessionForgotten);
         // An upstream that has forgotten the session has not looked at the request: once more, in a new one.
         for _ in 0..2 {

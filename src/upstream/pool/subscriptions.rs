@@ -3,7 +3,8 @@
 //! The node counts the clients of each resource, and subscribes to it again on each new connection. If it may
 //! have missed a change, it sends the clients a notification of one.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::hash_map::Entry;
+use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -13,12 +14,14 @@ use parking_lot::Mutex;
 use tokio::sync::{Notify, oneshot};
 
 use super::connections::{Connections, SharedConnection};
+use crate::auth::ClientKey;
 use crate::mcp::{Era, Event, LogLevel, Method, RawObject};
 use crate::upstream::catalog::ServerDescription;
 use crate::upstream::client::{McpClient, handshake};
 use crate::upstream::failure::Failure;
 use crate::upstream::health::backoff::{Backoff, jitter};
 use crate::upstream::options::START_TIMEOUT;
+use crate::upstream::permits::{NoPermit, part_of};
 
 /// Shortest and longest backoff before a listen stream is opened again, in milliseconds.
 const LISTEN_BACKOFF_MS: (u64, u64) = (500, 60_000);
@@ -27,7 +30,7 @@ const ACKNOWLEDGE_MAX: Duration = Duration::from_secs(5);
 /// Time in which changes of the resources are taken together.
 const SETTLE: Duration = Duration::from_millis(50);
 /// Most resources wanted at one upstream.
-const URIS_MAX: usize = 100_000;
+pub(crate) const URIS_MAX: usize = 100_000;
 /// Resources for which an upstream is asked at the same time.
 const AT_ONCE: usize = 16;
 
@@ -44,12 +47,16 @@ struct Wanted {
     uris: BTreeMap<Arc<str>, Interest>,
     /// Those for which the upstream may have to be asked.
     changed: BTreeSet<Arc<str>>,
+    /// Number of resources that each client has wanted first.
+    by_client: HashMap<ClientKey, usize>,
 }
 
 /// Clients that want one resource.
 #[derive(Default)]
 struct Interest {
     holders: usize,
+    /// The client that wanted it first.
+    first: Option<ClientKey>,
     /// The upstream has accepted the subscription on the current connection.
     is_taken: bool,
     /// The resource may have changed while the upstream had no subscription.
@@ -58,16 +65,29 @@ struct Interest {
 }
 
 impl Subscriptions {
-    /// One more client wants `uri`; `None` if there are too many resources.
-    pub(crate) fn hold(self: &Arc<Self>, uri: &str) -> Option<Subscription> {
-        let mut state = self.state.lock();
-        if state.uris.len() >= URIS_MAX && !state.uris.contains_key(uri) {
-            return None;
+    /// `client` wants `uri` too. One client may add `percent` of the resources.
+    pub(crate) fn hold(
+        self: &Arc<Self>,
+        uri: &str,
+        client: ClientKey,
+        percent: u32,
+    ) -> Result<Subscription, NoPermit> {
+        let state = &mut *self.state.lock();
+        if !state.uris.contains_key(uri) {
+            if state.uris.len() >= URIS_MAX {
+                return Err(NoPermit::Full);
+            }
+            let added = state.by_client.entry(client).or_default();
+            if *added >= part_of(URIS_MAX, percent) {
+                return Err(NoPermit::ClientFull);
+            }
+            *added += 1;
         }
         let uri = state.uris.get_key_value(uri).map_or_else(|| Arc::from(uri), |(known, _)| known.clone());
         let interest = state.uris.entry(uri.clone()).or_default();
         interest.holders += 1;
-        Some(Subscription { all: self.clone(), uri })
+        interest.first.get_or_insert(client);
+        Ok(Subscription { all: self.clone(), uri })
     }
 
     fn ask_for(&self, changed: &mut BTreeSet<Arc<str>>, uri: &Arc<str>) {
@@ -226,6 +246,13 @@ impl Drop for Subscription {
         let Some(interest) = state.uris.get_mut(&self.uri) else { return };
         interest.holders -= 1;
         if interest.holders == 0 {
+            if let Some(Entry::Occupied(mut added)) = interest.first.map(|first| state.by_client.entry(first))
+            {
+                *added.get_mut() -= 1;
+                if *added.get() == 0 {
+                    added.remove();
+                }
+            }
             state.uris.remove(&self.uri);
             self.all.ask_for(&mut state.changed, &self.uri);
         }
@@ -330,11 +357,23 @@ async fn until_end(stream: &mut Option<impl Future + Unpin>) {
 mod tests {
     use super::*;
 
+    const CLIENT: ClientKey = ClientKey::Principal([1; 16]);
+
+    #[test]
+    fn one_client_cannot_subscribe_to_all_resources_that_an_upstream_may_have() {
+        let (all, other) = (Arc::new(Subscriptions::default()), ClientKey::Principal([2; 16]));
+        let mut held: Vec<_> = (0..).map_while(|n: u32| all.hold(&n.to_string(), CLIENT, 1).ok()).collect();
+        assert_eq!(held.len(), URIS_MAX / 100);
+        assert!(all.hold("new", other, 1).is_ok() && all.hold("0", CLIENT, 1).is_ok());
+        held.pop();
+        assert!(all.hold("new", CLIENT, 1).is_ok());
+    }
+
     #[tokio::test]
     async fn an_upstream_is_asked_for_the_first_client_of_a_resource_and_after_the_last() {
         let all = Arc::new(Subscriptions::default());
         let none = BTreeSet::new();
-        let (first, second) = (all.hold("a").unwrap(), all.hold("a").unwrap());
+        let (first, second) = (all.hold("a", CLIENT, 50).unwrap(), all.hold("a", CLIENT, 50).unwrap());
         first.rely();
         assert_eq!(all.next(&none), Some(("a".into(), true)));
         assert!(all.responded("a", &Ok(())), "its client did not wait");
@@ -350,7 +389,7 @@ mod tests {
     #[tokio::test]
     async fn on_a_new_connection_all_are_asked_for_again_and_have_missed_changes() {
         let all = Arc::new(Subscriptions::default());
-        let _held = ["a", "b"].map(|uri| all.hold(uri).unwrap());
+        let _held = ["a", "b"].map(|uri| all.hold(uri, CLIENT, 50).unwrap());
         assert!(!all.responded("a", &Ok(())));
         all.start_over();
         assert_eq!(all.all(), ["a".into(), "b".into()]);

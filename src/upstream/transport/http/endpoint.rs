@@ -21,7 +21,6 @@ use http::{HeaderMap, HeaderValue, Method, StatusCode, Uri};
 use http_body::Body as _;
 use http_body_util::{BodyExt, Either, LengthLimitError, Limited};
 use smol_str::ToSmolStr as _;
-use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 use tower_http::decompression::{Decompression, DecompressionBody};
 use tower_service::Service;
 
@@ -29,7 +28,9 @@ use super::cookies::Cookies;
 use super::dialer::{dialer, proxy, tls};
 use super::framing::ResponseHead;
 use super::pool::{ConnectionPool, PooledBody};
+use super::room::{HeldRoom, Room};
 use super::sse::{SseEvent, SseParser};
+use crate::auth::ClientKey;
 use crate::config::public_url;
 use crate::mcp::one_line;
 use crate::upstream::credentials::OwnHeaders;
@@ -37,12 +38,6 @@ use crate::upstream::failure::{Failure, HttpRefusal, too_long};
 use crate::upstream::options::UpstreamOptions;
 use crate::util::clock;
 
-/// Memory for large responses that are being read at the same time, in KiB. Further ones wait.
-const ROOM_KIB: usize = 32 * 1024;
-/// Part of a response that needs no such room, in bytes.
-const SMALL_BYTES: usize = 64 * 1024;
-/// Usual size of a large response that does not say its length, in bytes.
-const USUAL_BYTES: usize = 1024 * 1024;
 /// Longest body of a refusal that is read, in bytes.
 const REFUSAL_BYTES_MAX: usize = 64 * 1024;
 /// Usual size of the head of a request, in bytes.
@@ -67,8 +62,8 @@ pub(super) struct Endpoint {
     headers: Arc<OwnHeaders>,
     /// For a proxy that forwards requests; one that only connects has got them already.
     proxy_credentials: Option<HeaderValue>,
-    /// Memory for large responses that are being read, in KiB.
-    room: Arc<Semaphore>,
+    /// Memory for large responses that are being read.
+    room: Arc<Room>,
     /// Those of one session; requests without a session have none.
     cookies: Option<Cookies>,
     bytes_max: usize,
@@ -113,7 +108,7 @@ impl Endpoint {
             proxy_credentials,
             uri,
             moved: Arc::default(),
-            room: Arc::new(Semaphore::new(ROOM_KIB)),
+            room: Room::new(),
             cookies: None,
             headers,
             bytes_max: options.gateway.message_bytes_max,
@@ -140,7 +135,20 @@ impl Endpoint {
     /// # Errors
     /// The reason why there is no response.
     pub(super) async fn post(&self, headers: HeaderMap, message: Bytes) -> Result<HttpReply, Failure> {
-        self.send(Method::POST, &headers, &message).await
+        self.post_for(None, headers, message).await
+    }
+
+    /// Sends a request whose response counts for `client`.
+    ///
+    /// # Errors
+    /// As [`Endpoint::post`].
+    pub(super) async fn post_for(
+        &self,
+        client: Option<ClientKey>,
+        headers: HeaderMap,
+        message: Bytes,
+    ) -> Result<HttpReply, Failure> {
+        self.send(Method::POST, client, &headers, &message).await
     }
 
     /// Opens an event stream.
@@ -148,7 +156,7 @@ impl Endpoint {
     /// # Errors
     /// The reason why there is none.
     pub(super) async fn get(&self, headers: HeaderMap) -> Result<HttpReply, Failure> {
-        self.send(Method::GET, &headers, &Bytes::new()).await
+        self.send(Method::GET, None, &headers, &Bytes::new()).await
     }
 
     /// Ends a session.
@@ -156,10 +164,16 @@ impl Endpoint {
     /// # Errors
     /// The reason why the result is unknown.
     pub(super) async fn delete(&self, headers: HeaderMap) -> Result<HttpReply, Failure> {
-        self.send(Method::DELETE, &headers, &Bytes::new()).await
+        self.send(Method::DELETE, None, &headers, &Bytes::new()).await
     }
 
-    async fn send(&self, method: Method, headers: &HeaderMap, body: &Bytes) -> Result<HttpReply, Failure> {
+    async fn send(
+        &self,
+        method: Method,
+        client: Option<ClientKey>,
+        headers: &HeaderMap,
+        body: &Bytes,
+    ) -> Result<HttpReply, Failure> {
         let (mut target, mut may_renew) = (None, true);
         let (mut head, body) = loop {
             let uri = target.as_ref().or(self.moved.get()).unwrap_or(&self.uri);
@@ -199,15 +213,15 @@ impl Endpoint {
             return Ok(HttpReply::Nothing);
         }
         if !head.status.is_success() {
-            let body = whole(body, REFUSAL_BYTES_MAX, &self.room).await.unwrap_or_default();
+            let body = whole(body, REFUSAL_BYTES_MAX, (&self.room, client)).await.unwrap_or_default();
             let retry_after_ms = retry_after_ms(&head.headers);
             return Ok(HttpReply::Refused(HttpRefusal { status: head.status, body, retry_after_ms }));
         }
         if head.is_event_stream {
-            let events = Box::new(EventStream::new(body, self.bytes_max, self.room.clone()));
+            let events = Box::new(EventStream::new(body, self.bytes_max, self.room.of(client)));
             return Ok(HttpReply::Events(events, head.headers));
         }
-        let body = whole(body, self.bytes_max, &self.room).await?;
+        let body = whole(body, self.bytes_max, (&self.room, client)).await?;
         if body.is_empty() {
             return Ok(HttpReply::Nothing);
         }
@@ -321,11 +335,15 @@ pub(super) fn within_origin(from: &Uri, named: &str) -> Option<Uri> {
 }
 
 /// The whole body on one line: JSON allows a space where it allows a line end.
-async fn whole(body: Body, bytes_max: usize, room: &Semaphore) -> Result<Bytes, Failure> {
+async fn whole(
+    body: Body,
+    bytes_max: usize,
+    (room, client): (&Arc<Room>, Option<ClientKey>),
+) -> Result<Bytes, Failure> {
     let announced = body.size_hint().upper().and_then(|bytes| usize::try_from(bytes).ok());
     let mut body = Limited::new(body, bytes_max);
     // Usually there is one part, which is not copied.
-    let (mut first, mut whole, mut held) = (Bytes::new(), BytesMut::new(), None);
+    let (mut first, mut whole, mut held) = (Bytes::new(), BytesMut::new(), None::<HeldRoom>);
     while let Some(frame) = body.frame().await {
         let frame = frame.map_err(|error| match error.is::<LengthLimitError>() {
             true => Failure::invalid(too_long(bytes_max)),
@@ -336,20 +354,13 @@ async fn whole(body: Body, bytes_max: usize, room: &Semaphore) -> Result<Bytes, 
             first = part;
             continue;
         }
-        if announced.unwrap_or(whole.len() + part.len()) > SMALL_BYTES && held.is_none() {
-            let bytes = announced.unwrap_or(USUAL_BYTES).min(bytes_max);
-            held = Some(room.acquire_many(kib(bytes)).await);
-            whole.reserve(bytes);
-        }
+        let bytes = announced.unwrap_or(first.len() + whole.len() + part.len()).min(bytes_max);
+        Box::pin(held.get_or_insert_with(|| room.of(client)).grow_to(bytes, announced.is_some())).await;
+        whole.reserve(bytes.saturating_sub(whole.len()));
         whole.extend_from_slice(&std::mem::take(&mut first));
         whole.extend_from_slice(&part);
     }
     Ok(one_line(if whole.is_empty() { first } else { whole.freeze() }))
-}
-
-/// Permits of the room for so many bytes.
-fn kib(bytes: usize) -> u32 {
-    u32::try_from((bytes / 1024).min(ROOM_KIB)).unwrap_or(u32::MAX)
 }
 
 /// Events as they arrive. Dropping the future of [`EventStream::next`] loses nothing; dropping this value
@@ -357,26 +368,23 @@ fn kib(bytes: usize) -> u32 {
 pub(super) struct EventStream {
     body: Body,
     parser: SseParser,
-    room: Arc<Semaphore>,
-    /// For the event that is arriving, if it is large.
-    held: Option<OwnedSemaphorePermit>,
+    /// For the event that is arriving.
+    room: HeldRoom,
 }
 
 impl EventStream {
-    fn new(body: Body, bytes_max: usize, room: Arc<Semaphore>) -> EventStream {
-        EventStream { body, parser: SseParser::new(bytes_max), room, held: None }
+    fn new(body: Body, bytes_max: usize, room: HeldRoom) -> EventStream {
+        EventStream { body, parser: SseParser::new(bytes_max), room }
     }
 
     /// The next event; `None` at the end, whatever its cause.
     pub(super) async fn next(&mut self) -> Option<SseEvent> {
         loop {
             if let Some(event) = self.parser.next() {
-                self.held = None;
+                self.room.free();
                 return Some(event);
             }
-            if self.parser.bytes() > SMALL_BYTES && self.held.is_none() {
-                self.held = self.room.clone().acquire_many_owned(kib(USUAL_BYTES)).await.ok();
-            }
+            self.room.grow_to(self.parser.bytes(), false).await;
             let frame = self.body.frame().await?.ok()?;
             if let Some(chunk) = frame.data_ref() {
                 self.parser.feed(chunk);

@@ -12,6 +12,7 @@ mod pool;
 #[cfg(test)]
 mod pool_tests;
 mod response;
+mod room;
 mod sse;
 mod transport;
 

@@ -17,6 +17,7 @@ use parking_lot::Mutex;
 use tokio::sync::Semaphore;
 use tokio_util::sync::CancellationToken;
 
+use crate::auth::ClientKey;
 use crate::config;
 use crate::mcp::{Era, Id, Message, Method, Request, Version, encode_request, parse};
 use crate::upstream::failure::{Failure, HttpRefusal};
@@ -162,8 +163,13 @@ impl HttpSession {
     }
 
     /// Sends a request; the response to the first one names the session.
-    async fn request(&self, message: Bytes, headers: HeaderMap) -> Result<HttpReply, Failure> {
-        let reply = self.endpoint.post(headers, message.clone()).await?;
+    async fn request(
+        &self,
+        client: Option<ClientKey>,
+        message: Bytes,
+        headers: HeaderMap,
+    ) -> Result<HttpReply, Failure> {
+        let reply = self.endpoint.post_for(client, headers, message.clone()).await?;
         if let HttpReply::Refused(refusal) = reply {
             return Err(Box::pin(self.judge(refusal, &message)).await);
         }
@@ -238,6 +244,11 @@ fn names_session(body: &[u8]) -> bool {
     String::from_utf8_lossy(body).to_ascii_lowercase().contains("session")
 }
 
+/// The sender of `request`; `None` for the node.
+fn client_of(request: &Request) -> Option<ClientKey> {
+    request.meta.charge.as_ref().map(|charge| charge.client())
+}
+
 struct HttpTransport {
     session: Arc<HttpSession>,
     /// For requests that belong to no session.
@@ -268,14 +279,15 @@ impl HttpTransport {
                 }
             };
         headers::add_trace(&mut headers, request);
-        let endpoint = self.endpoint.clone();
-        ResumableResponse::new(Box::pin(async move { endpoint.post(headers, message).await }))
+        let (endpoint, client) = (self.endpoint.clone(), client_of(request));
+        ResumableResponse::new(Box::pin(async move { endpoint.post_for(client, headers, message).await }))
     }
 
     fn legacy(&self, message: Bytes, request: &Request) -> ResumableResponse {
         let (session, mut headers) = (self.session.clone(), self.session.headers());
         headers::add_trace(&mut headers, request);
-        let opening: Opening = Box::pin(async move { session.request(message, headers).await });
+        let client = client_of(request);
+        let opening: Opening = Box::pin(async move { session.request(client, message, headers).await });
         let session = self.session.clone();
         ResumableResponse::new(opening).resuming(move |event_id, delay| {
             let session = session.clone();
