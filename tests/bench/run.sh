@@ -14,7 +14,7 @@ set -euo pipefail
 case ${1:-} in
     -h | --help) exec sed -n '2,/^# Exit/s/^# \{0,1\}//p' "$0" ;;
     --full)
-        export ERLMCP_STRESS_FULL=yes ERLMCP_BUDGET_S=30 ERLMCP_HOSTILE_S=30 ERLMCP_FLOOD_S=20 ERLMCP_KILLS=20
+        export ERLMCP_STRESS_FULL=yes ERLMCP_BUDGET_S=30 ERLMCP_HOSTILE_FULL=1 ERLMCP_FLOOD_S=20 ERLMCP_KILLS=20
         export ERLMCP_PAIRS=5 ERLMCP_IDLE_S=60
         shift
         ;;

@@ -6,13 +6,13 @@ import test_hostile
 import test_load
 import test_operator_socket
 import test_rates
-from test_hostile import before, place  # noqa: F401
+from test_hostile import place  # noqa: F401
 from test_load import floor  # noqa: F401
 from test_operator_socket import full  # noqa: F401
 from test_rates import limited  # noqa: F401
 
-# The attacker, the upstreams and the node share the CPUs: below this, a ratio says more of the scheduler than of the node.
-P99_MS_MIN = 25
+# Long enough for about 400 requests of the honest clients.
+HARMLESS_S = 5
 
 
 def test_a_client_beside_a_flood(limited, measured, expect):  # noqa: F811
@@ -33,9 +33,12 @@ def test_the_load_generator_beside_a_pause(floor, measured, expect):  # noqa: F8
     expect.at_most("p50_ms", 100)
 
 
-@pytest.mark.parametrize("attack", [attack.__name__ for attack in hostile.ATTACKS])
-def test_a_client_beside_an_attack(attack, place, before, measured, expect):  # noqa: F811
-    rate = test_hostile.rate_of(attack)
-    baseline = test_hostile.endure(["harmless"], place, before, rate)
-    measured["p99_ms"] = test_hostile.endure([attack], place, before, rate)
-    expect.at_most("p99_ms", max(P99_MS_MIN, 2 * baseline))
+@pytest.mark.parametrize(("names", "ways"), test_hostile.runs([name] for name in hostile.ATTACKS if name != "harmless"))
+def test_a_client_beside_an_attack(names, ways, place, measured, expect):  # noqa: F811
+    """The harmless load has the ways and the rate of the attack, at the same node just before it."""
+    attack, rate = hostile.ATTACKS[names[0]], test_hostile.rate_of(names[0])
+    harmless = place.endure(["harmless"], ways or attack.ways, rate, turns=int(HARMLESS_S * rate))
+    beside = place.endure(names, ways, rate)
+    ratio = f"p99 of {beside:.1f} ms to {harmless:.1f} ms beside harmless load"
+    measured[ratio] = beside / harmless
+    expect.at_most(ratio, 2)

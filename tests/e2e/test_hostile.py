@@ -1,244 +1,224 @@
-"""One hostile client at 127.0.0.2 must not make a call of another client at 127.0.0.1 fail, and the node must free its resources afterwards.
+"""One hostile client at 127.0.0.2 must not make a call of another client at 127.0.0.1 fail, nor take more memory than the budgets allow.
 
-The attacks of `hostile.py` run for 2 s, most in pairs. `ERLMCP_HOSTILE_S=30` sets another time, `-k` selects attacks. Memory, open files and
-child processes are read from the kernel. The latency of the other client is checked in tests/bench.
+Each attack of `hostile.py` uses all its transports and eras in turn. With `ERLMCP_HOSTILE_FULL=1` each of them gets the whole attack alone.
+`-k` selects attacks. Memory, open files and child processes are read from the kernel. The latency of the other client is checked in tests/bench.
 """
 
+import contextlib
 import json
 import os
 import resource
-import socket
 import subprocess
 import sys
 import threading
 import time
-from concurrent.futures import ThreadPoolExecutor
-from pathlib import Path
 
 import pytest
 
 import hostile
-from node import ROOT, TIMEOUT, Node, request, wait_for
+import raw_clients
+from busy_node import BUDGETS, BUSY, MB, busy_node
+from hostile import ATTACKS
+from node import wait_for
 
-SECONDS = float(os.environ.get("ERLMCP_HOSTILE_S", "2"))
+IS_FULL = bool(os.environ.get("ERLMCP_HOSTILE_FULL"))
 HONEST_RATE = 100
-RSS_MAX, RSS_LEFT_MAX = 350 << 20, 50 << 20
-# Requests, connections or sessions per second, as many as a program that is not optimised can bear on a slow machine. More than 15 large calls
-# (1 MB each) can keep one busy in the upstream alone.
-RATES = {
-    "big_initialize": 30, "full_initialize": 300, "big_subscribe": 300, "short_bodies": 300, "notifications": 2000, "get_streams": 100, "children": 30, "sessions": 1000, "slow_calls": 500,
-    "large_calls": 15, "slow_head": 300, "slow_body": 300, "slow_read": 300, "idle_after_livez": 300, "admin_body": 300,
-    "long_bodies": 30,
-}
-# Attacks that run together; neither takes the effect of the other away. The last two need much CPU time.
+GROWTH_MAX, LEFT_MAX = sum(BUDGETS.values()) + 100_000_000, 50 * MB
+# Attacks on slots and time limits share one node with short limits. Most run in pairs; neither takes the effect of the other away.
 TOGETHER = [
     ("big_initialize", "slow_calls"), ("full_initialize", "short_bodies"), ("big_subscribe", "slow_body"), ("notifications", "long_bodies"),
-    ("get_streams", "admin_body"), ("sessions", "slow_read"), ("idle_after_livez", "slow_head"), ("children",), ("large_calls",),
+    ("get_streams", "admin_body"), ("sessions", "slow_read"), ("idle_after_livez", "slow_head"), ("children",),
 ]
-assert sorted(sum(TOGETHER, ())) == sorted(each.__name__ for each in hostile.ATTACKS)
-STDIO = ROOT / "tests" / "upstream" / "fake_stdio.py"
+SHORT_LIMITS = {
+    "connections.idle_timeout_s": 5, "http.header_timeout_ms": 5000, "http.first_message_timeout_ms": 5000, "http.request_timeout_ms": 20_000,
+    "session.idle_s": 5, "session.per_node_max": 2000,
+}
+# Attacks on memory get a new node each. No time limit frees anything there, so only the budgets can.
+ALONE = [name for name in ATTACKS if name not in sum(TOGETHER, ("harmless",))]
+LONG_LIMITS = {"http.header_timeout_ms": 600_000, "http.first_message_timeout_ms": 600_000}
+# Outcomes of an attack that is written wrongly, unless they are its proof.
+MISTAKES = {"-32700", "-32600", "-32601", "-32020", "-32021", "400", "413", "431", "1002", "1009"}
+
+
+def is_refusal(outcome):
+    return outcome in ("408", "429", "503", "1013", "closed") or outcome.startswith(("429", "503"))
 
 
 def rate_of(name):
     """Children are started in Python: on a slow machine so few that the starts alone take at most one CPU."""
     if name != "children":
-        return RATES[name]
+        return ATTACKS[name].rate
     before = resource.getrusage(resource.RUSAGE_CHILDREN)
-    subprocess.run([sys.executable, str(STDIO)], stdin=subprocess.DEVNULL, capture_output=True)
+    subprocess.run([sys.executable, "-S", str(BUSY)], stdin=subprocess.DEVNULL, capture_output=True)
     after = resource.getrusage(resource.RUSAGE_CHILDREN)
-    return min(RATES[name], int(1 / (after.ru_utime + after.ru_stime - before.ru_utime - before.ru_stime)))
+    return min(ATTACKS[name].rate, 1 / (after.ru_utime + after.ru_stime - before.ru_utime - before.ru_stime))
 
 
-CONFIG = """
-[connections]
-idle_timeout_s = 5
-[http]
-header_timeout_ms = 5000
-first_message_timeout_ms = 5000
-request_timeout_ms = 20000
-[session]
-idle_s = 5
-per_node_max = 2000
-[[upstream]]
-name = "shared"
-command = "{python}"
-args = ["{stdio}"]
-timeout_ms = 20000
-[[upstream]]
-name = "own"
-command = "{python}"
-args = ["{stdio}"]
-instances = "session"
-timeout_ms = 20000
-idle_s = 5
-[[upstream]]
-name = "web"
-url = "{url}/mcp"
-timeout_ms = 20000
-"""
+def runs(groups):
+    """(attacks, ways) for each test; no ways means all."""
+    if not IS_FULL:
+        return [pytest.param(names, None, id="-".join(names)) for names in groups]
+    return [pytest.param([name], [way], id=f"{name}-{way}") for names in groups for name in names for way in ATTACKS[name].ways]
 
 
 class Honest(threading.Thread):
-    """Calls at a steady rate, of every kind in turn; a latency counts from the moment at which the call was due."""
+    """Makes requests of every kind in turn, at a steady rate, in one way. A latency counts from the moment at which the request was due."""
 
-    def __init__(self, port):
+    def __init__(self, way, port):
         super().__init__(daemon=True)
-        self.port, self.over, self.failures, self.took = port, threading.Event(), [], []
-        self.own = self.connect()
-        self.session = self.begin()
-        self.kinds = [
-            hostile.call("echo", {"text": "x"}),
-            hostile.call("shared__echo", {"text": "x"}),
-            hostile.call("web__echo", {"text": "x"}),
-            hostile.in_session(self.session, "tools/call", {"name": "own__echo", "arguments": {"text": "x"}}),
-        ]
-        for kind in self.kinds:
-            wait_for("each kind of call works", lambda kind=kind: b'"result"' in self.ask(kind)[2])
+        self.way, self.port, self.over = way, port, threading.Event()
+        self.done, self.failures, self.took = 0, [], []
+        self.client = raw_clients.connect(way, port).begin()
 
-    def connect(self):
-        return socket.create_connection(("127.0.0.1", self.port), timeout=TIMEOUT)
+    def call(self, tool, **arguments):
+        response = self.client.ask(self.client.call(tool, **arguments))
+        content = response.get("result", {}).get("content")
+        assert content and not response["result"].get("isError") and len(content[0]["text"]) >= arguments.get("bytes", 0), response
 
-    def begin(self):
-        session = self.ask(hostile.initialize())[1][b"mcp-session-id"].decode()
-        assert self.ask(hostile.in_session(session, "notifications/initialized", {}, None))[0] == 202
-        return session
+    def subscribe(self):
+        client, uri = self.client, f"shared+fake://honest/{self.way}"
+        if client.is_modern:
+            response = client.ask(request := client.listen([uri]))
+            assert uri in str(response.get("params")), response
+            return client.cancel(request)
+        for method in ("resources/subscribe", "resources/unsubscribe"):
+            assert "result" in (response := client.ask(client.request(method, {"uri": uri}))), response
 
-    def ask(self, data):
-        self.own.sendall(data)
-        return hostile.receive(self.own)
+    def kinds(self):
+        return {
+            "a tool of the node": lambda: self.call("echo", text="x"),
+            "200 KB from a child": lambda: self.call("shared__big", bytes=200_000),
+            "200 KB by URL": lambda: self.call("web__big", bytes=200_000),
+            "a message of 100 KB": lambda: self.call("shared__echo", padding="x" * 100_000),
+            "an input request": lambda: self.call("legacy__ask"),
+            # A modern call of `own` would start a process each time.
+            "a small result": lambda: self.call("shared__echo" if self.client.is_modern else "own__echo"),
+            "a subscription": self.subscribe,
+        }
 
     def run(self):
-        due, turn = time.monotonic(), 0
-        while not self.over.is_set():
-            time.sleep(max(0.0, due - time.monotonic()))
-            kind = turn % len(self.kinds)
+        pause = len(raw_clients.WAYS) / HONEST_RATE
+        self.due = time.monotonic() + raw_clients.WAYS.index(self.way) / HONEST_RATE
+        while not self.failures:
+            for kind, work in self.kinds().items():
+                due, self.due = self.due, self.due + pause
+                if self.over.wait(max(0.0, due - time.monotonic())):
+                    return
+                try:
+                    work()
+                except Exception as error:
+                    self.failures.append(f"{self.way}, {kind}: {type(error).__name__}: {error!s:.300}")
+                self.done += 1
+                if work == self.subscribe:
+                    # The node collects subscriptions for a moment. That would hide the latency of everything else.
+                    self.due += pause
+                else:
+                    self.took.append(time.monotonic() - due)
+
+
+class Place:
+    """A node, an honest client in each way, and what the node uses with these alone."""
+
+    def __init__(self, node):
+        self.node, self.honest = node, [Honest(way, node.base) for way in raw_clients.WAYS]
+        for honest in self.honest:
+            honest.start()
+        self.wait_served()
+        self.memory, self.files, self.children = node.memory(), node.files(), node.children()
+
+    def failures(self):
+        return [failure for honest in self.honest for failure in honest.failures]
+
+    def wait_served(self):
+        """Waits until each honest client has begun and ended a request of every kind, all without an error."""
+        goals = [honest.done + len(honest.kinds()) + 1 for honest in self.honest]
+        wait_for("the other clients are served", lambda: self.failures() or all(honest.done >= goal for honest, goal in zip(self.honest, goals)))
+        assert not self.failures(), self.failures()
+
+    @contextlib.contextmanager
+    def attacker(self, name, ways, rate, turns):
+        words = [name, self.node.base, self.node.marks, rate or rate_of(name), turns or ATTACKS[name].turns, *(ways or ATTACKS[name].ways)]
+        with subprocess.Popen([sys.executable, hostile.__file__, *map(str, words)], stdin=subprocess.PIPE, stdout=subprocess.PIPE) as process:
             try:
-                answer = self.ask(self.kinds[kind])
-            except OSError as error:
-                answer = None
-                self.failures.append((kind, repr(error)))
-            if answer is None:
-                self.failures.append((kind, "closed"))
-                self.own = self.connect()
-            elif answer[0] != 200 or b'"result"' not in answer[2]:
-                self.failures.append((kind, answer[0], answer[2][:300]))
-            self.took.append(time.monotonic() - due)
-            due, turn = due + 1 / HONEST_RATE, turn + 1
+                yield process
+            except BaseException:
+                process.kill()
+                raise
 
-    def p99(self):
-        """In ms, since they were last taken."""
-        took = sorted(self.took)
-        return took[len(took) * 99 // 100] * 1000 if took else 0.0
+    def endure(self, names, ways=None, rate=None, turns=None):
+        """Runs the attacks together, and returns the p99 latency of the honest clients in ms."""
+        self.node.forget_highest_memory()
+        for honest in self.honest:
+            honest.took, honest.due = [], max(honest.due, time.monotonic() + raw_clients.WAYS.index(honest.way) / HONEST_RATE)
+        with contextlib.ExitStack() as stack:
+            attackers = [stack.enter_context(self.attacker(name, ways, rate, turns)) for name in names]
+            reports = {name: json.loads(attacker.stdout.readline()) for name, attacker in zip(names, attackers)}
+            print(f"\n{json.dumps(reports)}\nRSS +{(self.node.memory('VmHWM') - self.memory) // MB} MB, files +{self.node.files() - self.files}")
+            # The attackers still hold what they have got.
+            self.wait_served()
+        took = sorted(seconds for honest in self.honest for seconds in honest.took)
+        growth = self.node.memory("VmHWM") - self.memory
+        assert growth < GROWTH_MAX, f"the node has grown by {growth // MB} MB"
+        for name, report in reports.items():
+            assert_reached(name, report)
+        wait_for("the attacker's connections are closed", lambda: not self.connections_of_attacker())
+        assert not self.failures(), self.failures()
+        return took[len(took) * 99 // 100] * 1000
 
-    def take(self):
-        """(failures, p99 in ms) since it was last asked."""
-        failures, p99 = self.failures, self.p99()
-        self.failures, self.took = [], []
-        return failures, p99
-
-    def stop(self):
-        self.over.set()
-        self.join(TIMEOUT)
-        self.own.close()
-
-
-class Observed(threading.Thread):
-    """A process from outside; keeps the highest of what it uses."""
-
-    def __init__(self, pid):
-        super().__init__(daemon=True)
-        self.pid, self.over, self.rss_max, self.files_max = pid, threading.Event(), 0, 0
-
-    def rss(self):
-        return int(Path(f"/proc/{self.pid}/statm").read_text().split()[1]) * os.sysconf("SC_PAGE_SIZE")
-
-    def files(self):
-        return len(os.listdir(f"/proc/{self.pid}/fd"))
-
-    def children(self):
-        return len(subprocess.run(["ps", "--ppid", str(self.pid), "-o", "pid="], capture_output=True, text=True).stdout.split())
-
-    def run(self):
-        while not self.over.wait(0.1):
-            self.rss_max, self.files_max = max(self.rss_max, self.rss()), max(self.files_max, self.files())
-
-    def take(self):
-        """(highest RSS, most open files) since it was last asked."""
-        found, self.rss_max, self.files_max = (self.rss_max, self.files_max), 0, 0
-        return found
+    def connections_of_attacker(self):
+        ports = f"( sport = :{self.node.base} or sport = :{self.node.base + raw_clients.TCP_OFFSET} )"
+        words = ["ss", "-tnH", "exclude", "time-wait", f"( {ports} and dst {hostile.ADDRESS} )"]
+        return subprocess.run(words, capture_output=True, text=True, check=True).stdout
 
 
-def attack(name, port, rate, seconds=SECONDS):
-    command = [sys.executable, str(Path(hostile.__file__)), name, str(port), str(seconds), str(rate)]
-    done = subprocess.run(command, capture_output=True, text=True, timeout=seconds + TIMEOUT)
-    assert done.returncode == 0, done.stderr
-    return json.loads(done.stdout)
+def assert_reached(name, report):
+    """The attack has had its effect in some way, and in every other way it has had it too or has met a limit."""
+    proof = str(ATTACKS[name].proof)
+    assert any(proof in outcomes for outcomes in report.values()), f"{name} has not reached the node"
+    assert not any("stalled" in outcomes for outcomes in report.values()), f"the node has stopped reading or responding: {report}"
+    for way, outcomes in report.items():
+        assert proof in outcomes or any(map(is_refusal, outcomes)), f"{name} has not reached the node by {way}: {outcomes}"
+        assert not outcomes.keys() & MISTAKES - {proof}, f"{name} is malformed by {way}: {outcomes}"
 
 
-def connections_of_attacker(port):
-    words = ["ss", "-tnH", "exclude", "time-wait", "src", f"127.0.0.1:{port}", "dst", hostile.ADDRESS]
-    return subprocess.run(words, capture_output=True, text=True, check=True).stdout
+@contextlib.contextmanager
+def new_place(directory, settings, **words):
+    with busy_node(directory, settings, **words) as node:
+        place = Place(node)
+        try:
+            yield place
+        finally:
+            for honest in place.honest:
+                honest.over.set()
+                honest.client.close()
 
 
 @pytest.fixture(scope="module")
-def place(tmp_path_factory):
-    """A node with three upstreams that are all in use: (the node, the honest client, the node from outside)."""
-    web = Node(tmp_path_factory.mktemp("web"))
-    web.init()
-    web.start().wait_ready()
-    directory = tmp_path_factory.mktemp("node")
-    config = directory / "cluster.toml"
-    config.write_text(CONFIG.format(python=sys.executable, stdio=STDIO, url=web.url))
-    node = Node(directory, config=config)
-    node.init()
-    node.start().wait_ready()
-    honest = Honest(node.base)
-    observed = Observed(node.process.pid)
-    observed.start()
-    honest.start()
-    yield node, honest, observed
-    honest.stop()
-    observed.over.set()
-    assert node.stop() == 0
-    assert web.stop() == 0
+def shared_place(tmp_path_factory):
+    with new_place(tmp_path_factory.mktemp("node"), SHORT_LIMITS, timeout_ms=20_000, idle_s=5) as place:
+        yield place
 
 
-@pytest.fixture(scope="module")
-def before(place):
-    """What the node uses before any attack, after a warm-up."""
-    node, _, observed = place
-    attack("harmless", node.base, 300, 2)
-    return observed.rss(), observed.files(), observed.children()
+@pytest.fixture
+def place(tmp_path):
+    with new_place(tmp_path, LONG_LIMITS) as place:
+        yield place
 
 
-def endure(names, place, before, rate=None):
-    """Runs the attacks together, and returns the other client's p99 latency in ms. None of its calls may fail."""
-    node, honest, observed = place
-    rates = [rate or rate_of(name) for name in names]
-    honest.take()
-    observed.take()
-    with ThreadPoolExecutor() as threads:
-        done = list(threads.map(lambda name, rate: attack(name, node.base, rate), names, rates))
-    (failures, p99), (rss, files) = honest.take(), observed.take()
-    print(f"\n{json.dumps(done)}; RSS +{(rss - before[0]) >> 20} MB, files +{files - before[1]}")
-    wait_for("the attacker's connections are closed", lambda: not connections_of_attacker(node.base))
-    # A call that was under way when the attack ended counts too.
-    wait_for("the other client is served", lambda: len(honest.took) > len(honest.kinds))
-    assert not failures + honest.failures, (failures + honest.failures)[:3]
-    assert rss - before[0] < RSS_MAX
-    return p99
+@pytest.mark.parametrize(("names", "ways"), runs([name] for name in ALONE))
+def test_no_call_of_another_client_fails_and_memory_stays_within_the_budgets_beside(names, ways, place):
+    place.endure(names, ways)
 
 
-@pytest.mark.parametrize("names", TOGETHER, ids="-".join)
-def test_no_call_of_another_client_fails_and_memory_is_bounded_beside(names, place, before):
-    endure(names, place, before)
+@pytest.mark.parametrize(("names", "ways"), runs(TOGETHER))
+def test_no_call_of_another_client_fails_and_memory_stays_within_the_budgets_at_one_node_beside(names, ways, shared_place):
+    shared_place.endure(names, ways)
 
 
-def test_the_node_has_freed_its_resources_after_the_attacks(place, before):
-    node, _, observed = place
-    wait_for("open files as before", lambda: observed.files() <= before[1] + 2)
-    wait_for("children as before", lambda: observed.children() <= before[2])
-    wait_for("memory as before", lambda: observed.rss() - before[0] < RSS_LEFT_MAX)
-    status = json.loads(request(f"{node.url}/cluster/status")[2])
-    print(f"\nRSS {(observed.rss() - before[0]) >> 20:+} MB, files {observed.files() - before[1]:+}; "
-          f"serving {json.dumps(status['serving'])}")
+def test_the_node_has_freed_its_resources_after_the_attacks(shared_place):
+    place, node = shared_place, shared_place.node
+    # Each honest client may have one more connection to the node and two to upstreams than at the start.
+    wait_for("open files as before", lambda: node.files() <= place.files + 3 * len(place.honest))
+    wait_for("children as before", lambda: node.children() <= place.children)
+    wait_for("memory as before", lambda: node.memory() - place.memory < LEFT_MAX)
+    assert not place.failures()

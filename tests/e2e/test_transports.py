@@ -14,6 +14,7 @@ from mcp import ClientSession
 from mcp.client.sse import sse_client
 from websockets.sync.client import connect
 
+from busy_node import busy_node
 from crowd import REQUESTS, TCP_OFFSET, TO_WEBSOCKET, Crowd, established
 from node import MODERN_META, ROOT, TIMEOUT, Node, call_tool, request, wait_for
 
@@ -54,6 +55,23 @@ def test_the_most_used_websocket_library_is_served(node):
             answer = json.loads(client.recv())
             assert answer["id"] == message["id"]
         assert "hello" in str(answer)
+
+
+def test_a_websocket_with_more_slow_calls_than_may_run_gets_its_pongs_and_all_results(tmp_path):
+    gate = tmp_path / "gate"
+    gate.touch()
+    with busy_node(tmp_path, {}) as node, connect(f"ws://localhost:{node.base}/mcp/ws", ping_interval=0.2, ping_timeout=5) as client:
+        params = {"name": "web__sleep", "arguments": {"by": "slow", "while_file": str(gate)}, "_meta": MODERN_META}
+        for number in range(150):
+            client.send(json.dumps({**CALL, "id": number, "params": params}))
+        # limits.requests_in_flight is 100. No call ends before the pings are answered.
+        wait_for("a hundred calls run", lambda: len(node.marks.read_text().splitlines()) >= 100)
+        for _ in range(3):
+            assert client.ping().wait(TIMEOUT)
+        assert node.marks.read_text().splitlines() == ["slow"] * 100
+        gate.unlink()
+        responses = [json.loads(client.recv(TIMEOUT)) for _ in range(150)]
+    assert sorted(response["id"] for response in responses if "result" in response) == list(range(150))
 
 
 def test_the_sse_client_of_the_sdk_is_served(node):
