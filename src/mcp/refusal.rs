@@ -6,6 +6,8 @@
 
 use std::fmt;
 
+use super::RpcError;
+
 /// Declares each refusal once: `Variant = code, "name", "text";`. The code begins with the HTTP status.
 macro_rules! refusals {
     ($($(#[$doc:meta])* $variant:ident = $code:literal, $name:literal, $text:literal;)*) => {
@@ -111,6 +113,12 @@ impl Refusal {
     #[must_use]
     pub fn by_code(code: i64) -> Option<Refusal> {
         Refusal::ALL.iter().copied().find(|refusal| refusal.code() == code)
+    }
+
+    /// The refusal of this node that `error` is. An upstream's own error never has its status.
+    #[must_use]
+    pub fn of(error: &RpcError) -> Option<Refusal> {
+        Refusal::by_code(error.code).filter(|refusal| refusal.status() == error.status)
     }
 
     /// A short name, for counters.

@@ -93,10 +93,9 @@ impl Pipeline {
         RpcError::new(refusal.code(), text).with_status(refusal.status()).with_data(&data)
     }
 
-    /// A refusal of the node counts by its reason; an upstream's own error never has its status.
+    /// A refusal of the node counts by its reason.
     fn count_refusal(&self, error: &RpcError) {
-        let refusal = Refusal::by_code(error.code).filter(|refusal| refusal.status() == error.status);
-        if let Some(refusal) = refusal {
+        if let Some(refusal) = Refusal::of(error) {
             self.recorder.refused(refusal.name());
         }
     }

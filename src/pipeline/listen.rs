@@ -3,7 +3,7 @@
 //!
 //! The first message acknowledges the accepted part of the request. Several changes may arrive as one
 //! notification. If a provider accepts a subscription only after the acknowledgement, the client is notified
-//! that the resource may have changed.
+//! that the resource may have changed. A subscription beyond the client's share ends the stream with an error.
 
 use std::collections::{HashMap, HashSet, VecDeque};
 use std::future::poll_fn;
@@ -25,7 +25,7 @@ use crate::admission::Slot;
 use crate::mcp::refusal::Refusal;
 use crate::mcp::{
     Caller, Catalog, Era, Event, Id, ListKind, Method, RawJson, RawObject, Request, RpcError, TaskName,
-    encode_modern_result, encode_notification, raw,
+    encode_error, encode_modern_result, encode_notification, raw,
 };
 use crate::memory::{Charge, Eviction};
 use crate::session::subscription_bytes;
@@ -89,6 +89,8 @@ enum NamedChange {
     /// Events were missed, so anything may have changed.
     Missed,
     Event(Event),
+    /// A subscription exceeds a limit.
+    Refused(RpcError),
 }
 
 /// Reads the filter and charges the stream to its client.
@@ -194,7 +196,13 @@ impl Listening {
                     Ok(()) => self.note_lists(),
                     Err(_) => break,
                 },
-                Some(change) = named => self.note(change),
+                Some(change) = named => match change {
+                    NamedChange::Refused(refusal) => {
+                        (self.charge, self.named) = (None, None);
+                        return Some(encode_error(&self.id, &refusal));
+                    }
+                    change => self.note(change),
+                },
                 () = self.pipeline.stop.cancelled() => break,
                 () = poll_fn(|cx| eviction.poll(cx)) => break,
                 () = lost(self.slot.as_deref()) => break,
@@ -250,7 +258,7 @@ impl Listening {
             }
             // It may have taken the place of an upstream that had the subscriptions.
             NamedChange::Event(Event::UpstreamStarted) => _ = named.subscribe(&self.pipeline),
-            NamedChange::Event(_) => {}
+            NamedChange::Event(_) | NamedChange::Refused(_) => {}
         }
     }
 
@@ -278,8 +286,12 @@ impl NamedChanges {
     /// The next change. Dropping the future loses nothing.
     async fn next(&mut self) -> NamedChange {
         if let Some((subscription, deadline)) = &mut self.subscribing {
+            let all = async {
+                while subscription.next().await.transpose()?.is_some() {}
+                Ok(())
+            };
             tokio::select! {
-                () = async { while subscription.next().await.is_some() {} } => {}
+                all = all => if let Err(refusal) = all { return NamedChange::Refused(refusal) },
                 () = deadline => {}
             }
             self.subscription = self.subscribing.take().map(|(subscription, _)| subscription);
@@ -293,7 +305,10 @@ impl NamedChanges {
                 Err(RecvError::Lagged(_)) => NamedChange::Missed,
                 Err(RecvError::Closed) => std::future::pending().await,
             },
-            Some(Some(uri)) = late => NamedChange::Event(Event::ResourceUpdated { uri: uri.into() }),
+            Some(Some(late)) = late => match late {
+                Ok(uri) => NamedChange::Event(Event::ResourceUpdated { uri: uri.into() }),
+                Err(refusal) => NamedChange::Refused(refusal),
+            },
         }
     }
 }

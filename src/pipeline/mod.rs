@@ -129,7 +129,7 @@ pub enum Reply {
     /// A batch, or the request with this id, which waits for upstreams to start. Never on Streamable HTTP,
     /// where it delays no other message.
     Later(Option<Id>, BoxFuture<'static, Reply>),
-    /// A refusal for a rate, which is sent after a delay. Never on Streamable HTTP either.
+    /// The reply to a message above a limit, which comes after a delay. Never on Streamable HTTP either.
     Delayed(BoxFuture<'static, Reply>),
 }
 

@@ -7,6 +7,7 @@ use std::sync::Arc;
 use smol_str::ToSmolStr as _;
 use tracing::Span as LogSpan;
 
+use super::admit::delayed;
 use super::parse::Parsed;
 use super::revision::Revision;
 use super::{EncodedResponse, Rejected, Reply, RequestContext, Transport};
@@ -94,7 +95,7 @@ impl Record {
                     && Refusal::by_code(rejected.error.code).is_some() =>
             {
                 self.recorder.as_ref().inspect(|recorder| recorder.refused(rejected.reason()));
-                Reply::Nothing
+                Reply::Delayed(Box::pin(delayed(Reply::Nothing)))
             }
             Err(rejected) => Reply::Response(self.refused(rejected)),
         }

@@ -16,16 +16,19 @@ use super::Pipeline;
 use super::authorize::permit;
 use super::changes::notify_subscribers;
 use super::legacy::caller_of;
-use crate::mcp::{Caller, Held, Id, Meta, Method, RawObject, Request, Responder};
+use crate::mcp::refusal::Refusal;
+use crate::mcp::{Caller, Held, Id, Meta, Method, RawObject, Request, Responder, RpcError};
 
 /// Subscriptions of one listener, or of all sessions, that are in progress at the same time.
 const AT_ONCE: usize = 16;
 /// Time until the lists of a new upstream are known everywhere.
 const SETTLE: Duration = Duration::from_millis(100);
+/// Shortest and longest backoff of a subscription that an upstream has no room for now.
+const BACKOFF: (Duration, Duration) = (Duration::from_millis(250), Duration::from_secs(8));
 
 /// Subscriptions held for one listener, until it is dropped.
 pub(super) struct SubscriptionGuard {
-    taken: mpsc::Receiver<String>,
+    taken: mpsc::Receiver<Result<String, RpcError>>,
     _held: DropGuard,
 }
 
@@ -41,9 +44,9 @@ impl SubscriptionGuard {
         let held = over.clone().drop_guard();
         tokio::spawn(over.run_until_cancelled_owned(async move {
             let asked = iter(uris).map(async |uri| {
-                let held = subscribe(&pipeline, &caller, &uri).await;
-                let _ = tell.try_send(uri);
-                held
+                let subscribed = subscribe_with_backoff(&pipeline, &caller, &uri).await;
+                let _ = tell.try_send(subscribed.as_ref().map(|_| uri).map_err(Clone::clone));
+                subscribed.ok().flatten()
             });
             let _held: Vec<Option<Held>> = asked.buffer_unordered(AT_ONCE).collect().await;
             drop(tell);
@@ -53,7 +56,10 @@ impl SubscriptionGuard {
     }
 
     /// The next resource whose provider has responded; `None` after all have.
-    pub(super) async fn next(&mut self) -> Option<String> {
+    ///
+    /// # Errors
+    /// The client has its share of an upstream's subscriptions.
+    pub(super) async fn next(&mut self) -> Option<Result<String, RpcError>> {
         self.taken.recv().await
     }
 }
@@ -68,7 +74,7 @@ pub(super) async fn renew(pipeline: Arc<Pipeline>) {
     };
     let renewed =
         iter(uris.iter().flat_map(subscribers)).for_each_concurrent(AT_ONCE, async |(uri, session)| {
-            if let Some(held) = subscribe(&pipeline, &caller_of(&session), &uri).await {
+            if let Ok(Some(held)) = subscribe(&pipeline, &caller_of(&session), &uri).await {
                 session.hold(&uri, held);
             }
         });
@@ -76,8 +82,27 @@ pub(super) async fn renew(pipeline: Arc<Pipeline>) {
     uris.iter().for_each(|uri| notify_subscribers(&pipeline, uri));
 }
 
-/// Returns the subscription that the provider keeps. Providers bound the wait themselves.
-async fn subscribe(pipeline: &Pipeline, caller: &Caller, uri: &str) -> Option<Held> {
+/// Subscribes, and tries again while the upstream has too many requests.
+async fn subscribe_with_backoff(
+    pipeline: &Pipeline,
+    caller: &Caller,
+    uri: &str,
+) -> Result<Option<Held>, RpcError> {
+    let mut backoff = BACKOFF.0;
+    loop {
+        match subscribe(pipeline, caller, uri).await {
+            Err(refusal) if refusal.code != Refusal::SubscriptionsFull.code() => {
+                tokio::time::sleep(backoff).await
+            }
+            subscribed => return subscribed,
+        }
+        backoff = BACKOFF.1.min(2 * backoff);
+    }
+}
+
+/// Returns the subscription that the provider keeps, or a refusal of this node. Providers bound the wait
+/// themselves.
+async fn subscribe(pipeline: &Pipeline, caller: &Caller, uri: &str) -> Result<Option<Held>, RpcError> {
     let (responder, _frames) = Responder::new(None, CancellationToken::new());
     let request = Request {
         id: Id::from_number(0),
@@ -88,6 +113,9 @@ async fn subscribe(pipeline: &Pipeline, caller: &Caller, uri: &str) -> Option<He
     let permitted = permit(pipeline.resolve_when_listed(pipeline.routes(), caller.era(), &request).await);
     if let Err(error) = permitted.serve(&request, caller, &responder).await {
         tracing::debug!(uri, error = ?error.message, "an upstream refused a subscription");
+        if Refusal::of(&error).is_some() {
+            return Err(error);
+        }
     }
-    responder.take_held()
+    Ok(responder.take_held())
 }

@@ -160,3 +160,12 @@ async fn a_large_response_without_room_ends_the_wait_of_its_call_and_a_small_one
         assert!(client.next().await.to_string().contains(expected), "{bytes}");
     }
 }
+
+#[tokio::test]
+async fn a_listening_client_waits_for_a_busy_upstream_and_is_told_of_a_refused_subscription() {
+    let server = Server::start().await;
+    let mut client = Client::connect(&server, Transport::Tcp, Age::Modern).await;
+    let wanted = json!({ "notifications": { "resourceSubscriptions": ["test://full"] } });
+    assert_eq!(client.ask("subscriptions/listen", wanted).await["error"]["code"], 42_910);
+    nothing_is_charged(&server).await;
+}

@@ -3,6 +3,7 @@
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex};
 
+use erlmcp::mcp::refusal::Refusal;
 use erlmcp::mcp::{
     Caller, Catalog, Era, Event, Item, List, ListKind, Notification, Provider, RawJson, RawObject, Request,
     Responder, RpcError, Served, ServerCapabilities, encode_notification, raw,
@@ -239,6 +240,11 @@ impl Provider for Fake {
                 "tools/call" => self.call(request, caller, responder).await,
                 "resources/subscribe" if request.params.text("uri").as_deref() == Some("test://refused") => {
                     Err(RpcError::invalid_params("not this one"))
+                }
+                "resources/subscribe" if request.params.text("uri").as_deref() == Some("test://full") => {
+                    let is_first = self.served() == 1;
+                    Err(if is_first { Refusal::ClientRequestsFull } else { Refusal::SubscriptionsFull }
+                        .into())
                 }
                 "resources/subscribe" if request.params.text("uri").as_deref() == Some("test://slow") => {
                     self.wait(responder).await;

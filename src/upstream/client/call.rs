@@ -86,7 +86,7 @@ impl McpClient {
         let silence = Duration::from_millis(self.state.options.upstream.timeout_ms);
         let (sender, mut inbox) =
             self.is_spoken_of(era).then(|| inbox(request.meta.progress_token.clone())).unzip();
-        if self.requests().turns.has_open() && responder.accepts_requests() {
+        if self.requests().turns.has_open() && !caller.capabilities.for_input_requests().is_empty() {
             Box::pin(self.requests().turns.make_way(request, &owner, &self.state)).await;
         }
         let mut pending = self.begin(era, owner.clone(), sender, Some(permit))?;

@@ -57,6 +57,8 @@ struct Interest {
     holders: usize,
     /// The client that wanted it first.
     first: Option<ClientKey>,
+    /// The upstream may have been asked for it, so it must be told when no client wants it any more.
+    is_asked: bool,
     /// The upstream has accepted the subscription on the current connection.
     is_taken: bool,
     /// The resource may have changed while the upstream had no subscription.
@@ -85,6 +87,7 @@ impl Subscriptions {
         }
         let uri = state.uris.get_key_value(uri).map_or_else(|| Arc::from(uri), |(known, _)| known.clone());
         let interest = state.uris.entry(uri.clone()).or_default();
+        interest.is_asked |= interest.holders == 0 && state.changed.contains(&uri);
         interest.holders += 1;
         interest.first.get_or_insert(client);
         Ok(Subscription { all: self.clone(), uri })
@@ -120,6 +123,7 @@ impl Subscriptions {
     fn all(&self) -> Vec<Arc<str>> {
         let state = &mut *self.state.lock();
         state.changed.clear();
+        state.uris.values_mut().for_each(|interest| interest.is_asked = true);
         state.uris.keys().cloned().collect()
     }
 
@@ -129,7 +133,7 @@ impl Subscriptions {
         let mut state = self.state.lock();
         let uri = state.changed.iter().find(|uri| !busy.contains(*uri))?.clone();
         state.changed.remove(&uri);
-        let is_wanted = state.uris.contains_key(&uri);
+        let is_wanted = state.uris.get_mut(&uri).map(|interest| interest.is_asked = true).is_some();
         Some((uri, is_wanted))
     }
 
@@ -217,6 +221,7 @@ impl Subscription {
                 return Ok(());
             };
             let (response, responded) = oneshot::channel();
+            interest.waiting.retain(|waiting| !waiting.is_closed());
             interest.waiting.push(response);
             self.all.ask_for(&mut state.changed, &self.uri);
             responded
@@ -253,8 +258,11 @@ impl Drop for Subscription {
                     added.remove();
                 }
             }
-            state.uris.remove(&self.uri);
-            self.all.ask_for(&mut state.changed, &self.uri);
+            // Otherwise resources that come and go would pile up while the upstream is down.
+            match state.uris.remove(&self.uri).is_some_and(|interest| interest.is_asked) {
+                true => self.all.ask_for(&mut state.changed, &self.uri),
+                false => _ = state.changed.remove(&self.uri),
+            }
         }
     }
 }
@@ -384,6 +392,17 @@ mod tests {
         drop(second);
         assert_eq!(all.next(&none), Some(("a".into(), false)));
         assert!(all.is_empty());
+    }
+
+    #[test]
+    fn resources_that_come_and_go_while_the_upstream_is_down_leave_nothing_behind() {
+        let all = Arc::new(Subscriptions::default());
+        let hold = |uri| all.hold(uri, CLIENT, 50).inspect(Subscription::rely).unwrap();
+        let known = hold("known");
+        all.next(&BTreeSet::new());
+        drop(known);
+        drop(["a", "known", "b"].map(hold));
+        assert_eq!(all.state.lock().changed, ["known".into()].into());
     }
 
     #[tokio::test]
