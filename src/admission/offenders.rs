@@ -91,7 +91,8 @@ impl Offenders {
             if is_too_much && now_ms >= offender.blocked_until_ms {
                 offender.blocked_until_ms = now_ms + self.block_ms;
                 self.last_end_ms.fetch_max(offender.blocked_until_ms, Ordering::Relaxed);
-                tracing::debug!(%address, seconds = self.block_ms / 1000, "blocking an address");
+                let seconds = self.block_ms / 1000;
+                tracing::warn!(%address, seconds, "blocking an address (limits.block_after_violations)");
             }
         });
     }

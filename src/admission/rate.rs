@@ -244,7 +244,8 @@ impl ClientRates {
     }
 
     /// The address block for which a connection from `address` counts; `None` if it has no limits.
-    fn limited_block(&self, address: IpAddr) -> Option<IpAddr> {
+    #[must_use]
+    pub fn limited_block(&self, address: IpAddr) -> Option<IpAddr> {
         let address = address.to_canonical();
         let is_free = self.is_exempt(address) || self.proxies.trusts(address);
         (!is_free).then(|| address_block(address))

@@ -229,7 +229,9 @@ fn read_call(
         (Some("null"), None) if method.is_notification() => {
             Ok(Message::Notification(Notification { method, params, charge: None }))
         }
-        (Some(_), None) => Err(RpcError::invalid_request("\"id\" must be a string or an integer")),
+        (Some(_), None) => {
+            Err(RpcError::invalid_request("\"id\" must be a string or an integer of at most 1024 bytes"))
+        }
         (Some(_), Some(id)) => {
             mend_optional(&mut params);
             let meta = Meta::read(&params)?;

@@ -47,8 +47,8 @@ pub use raw_json::{RawJson, raw};
 pub use raw_object::RawObject;
 pub use request_state::RequestStates;
 pub use responder::{
-    Disconnected, Held, Outbound, Outbox, RESPONDER_MESSAGES_MAX, Responder, SERVER_REQUESTS_MAX,
-    ServerRequest, ServerRequestError, ServerRequests,
+    Disconnected, Held, Outbound, Outbox, Responder, SERVER_REQUESTS_MAX, ServerRequest, ServerRequestError,
+    ServerRequests,
 };
 pub use response::{
     INPUT_REQUIRED, add_cache_meta, add_server_meta, input_required, is_tool_error, text_result,

@@ -17,8 +17,8 @@ use super::{Id, Method, RawJson, Response, encode_notification, encode_request};
 use crate::util::queue;
 use crate::util::queue::{QueueReceiver, QueueSender};
 
-/// Messages that may wait in one responder before the sender has to.
-pub const RESPONDER_MESSAGES_MAX: usize = 64;
+/// Messages that may wait in one responder before the sender has to. They are not charged yet, so they are few.
+const RESPONDER_MESSAGES_MAX: usize = 2;
 /// Most open server requests to one client.
 pub const SERVER_REQUESTS_MAX: usize = 64;
 

@@ -246,6 +246,12 @@ impl Charge {
         self.budget.make_room(state, self.client, self.budget.0.bytes_max);
     }
 
+    /// Reserves `bytes` more for the same client, see [`MemoryBudget::reserve`].
+    #[must_use]
+    pub fn reserve_beside(&self, bytes: usize) -> Option<Charge> {
+        self.budget.reserve(self.client, bytes)
+    }
+
     /// A loan of `bytes` to the same client, see [`MemoryBudget::lend`].
     #[must_use]
     pub fn lend_beside(&self, bytes: usize, holder: Weak<dyn Evict>) -> Option<Charge> {

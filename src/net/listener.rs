@@ -25,6 +25,7 @@ use super::activity::{Activity, CloseReason};
 use super::admitted::Admitted;
 use super::open_connections::{Listed, OpenConnections};
 use crate::admission::{AcceptRate, ClientCounts, Counted, CurrentRates, Gate, Slot, TurnedAway};
+use crate::auth::ClientKey;
 use crate::config::ServiceConfig;
 use crate::mcp::refusal::Refusal;
 use crate::monitor::{OpenConnection, Recorder};
@@ -40,6 +41,8 @@ const ACCEPT_BACKOFF: Duration = Duration::from_millis(100);
 const WAITING_MAX: usize = 64;
 /// The longest wait of one.
 const EVICTION_TIME: Duration = Duration::from_millis(50);
+/// Connections of a blocked address that are read at the same time, for responses that calls wait for.
+const BLOCKED_MAX: u32 = 16;
 /// The longest time between two looks for connections that are to be closed, in milliseconds.
 const LOOK_MS: u64 = 1_000;
 /// A draining node closes its connections in groups. Number of groups per second.
@@ -68,7 +71,7 @@ pub trait Protocol: Send + Sync + 'static {
         connection: Admitted,
     ) -> impl Future<Output = ()> + Send;
 
-    /// Tells a client why it is not admitted, and closes the connection soon.
+    /// Tells a client why it is not admitted, unless it is blocked, and closes the connection soon.
     fn refuse(
         self: Arc<Self>,
         stream: Stream,
@@ -172,6 +175,8 @@ pub struct Clients {
     clients: TaskTracker,
     /// Connections of refused clients, which get an error.
     refused: TaskTracker,
+    /// Those of each address that has limits: one address gets half.
+    refused_by_address: ClientCounts,
     open: Arc<OpenConnections>,
     /// Open connections of each address that has a limit.
     by_address: ClientCounts,
@@ -194,6 +199,7 @@ impl Clients {
             close_per_second: config.drain.close_per_second,
             clients: TaskTracker::new(),
             refused: TaskTracker::new(),
+            refused_by_address: ClientCounts::default(),
             open: Arc::default(),
             by_address: ClientCounts::default(),
             idle_timeout_ms: connections.idle_timeout_s * 1000,
@@ -307,7 +313,6 @@ impl Clients {
     fn admit<P: Protocol>(self: &Arc<Self>, protocol: &Arc<P>, stream: Stream, remote: SocketAddr) {
         let of_address = match self.admit_address(remote.ip()) {
             Ok(of_address) => of_address,
-            Err(Refusal::Blocked) => return self.options.gate.count_refused(Refusal::Blocked),
             Err(refusal) => return self.refuse(protocol, stream, remote, refusal),
         };
         let refusal = match self.take_slot() {
@@ -374,8 +379,16 @@ impl Clients {
 
     fn refuse<P: Protocol>(&self, protocol: &Arc<P>, stream: Stream, remote: SocketAddr, refusal: Refusal) {
         self.options.gate.count_refused(refusal);
-        if self.refused.len() < self.options.refused_max {
-            self.refused.spawn(protocol.clone().refuse(stream, remote, refusal));
+        let is_blocked = refusal == Refusal::Blocked;
+        let max = if is_blocked {
+            BLOCKED_MAX
+        } else {
+            u32::try_from(self.options.refused_max / 2).unwrap_or(u32::MAX)
+        };
+        let limited = self.options.rates.get().and_then(|rates| rates.limited_block(remote.ip()));
+        let counted = limited.map(|block| self.refused_by_address.take(ClientKey::Address(block), max));
+        if self.refused.len() < self.options.refused_max && !matches!(counted, Some(None)) {
+            self.refused.spawn(protocol.clone().refuse(stream, remote, refusal).map(|()| drop(counted)));
         }
     }
 }

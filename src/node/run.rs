@@ -127,7 +127,11 @@ async fn run_node(launch: Launch, bound: Bound, control: &Handle) -> Result<(), 
         }
         ending.drain.cancel();
         share.stop();
+        // Suspended calls have no connection, and get the same time.
+        let time = Duration::from_millis(config.sections.drain.timeout_ms);
+        let deadline = tokio::time::Instant::now() + time;
         ending.drained.cancelled().await;
+        let _ = tokio::time::timeout_at(deadline, upstreams.suspended_calls_ended()).await;
         // Only now, when no connection is open.
         tokio::join!(upstreams.stop(), share.given_back(), telemetry.stop());
     };

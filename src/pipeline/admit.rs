@@ -10,7 +10,7 @@ use serde_json::json;
 
 use super::context::Inbound;
 use super::parse::Parsed;
-use super::{Pipeline, Rejected, Reply, bounds};
+use super::{Pipeline, Rejected, Reply, bounds, peek};
 use crate::admission::{ClientRates, TooFast};
 use crate::auth::Client;
 use crate::mcp::refusal::Refusal;
@@ -118,11 +118,11 @@ impl Pipeline {
         let Some(request) = parsed.request() else { return Ok(()) };
         bounds::check_names(request).map_err(reject)?;
         // A node that an operator drains opens no sessions, and serves clients without a session only on
-        // existing connections. Clients may ask for tasks that they created here from any connection.
+        // existing connections. Tasks and suspended calls go on from any connection.
         let arrival = from.connection.admitted.map(|admitted| admitted.arrival).unwrap_or_default();
         let is_new = match parsed.era() {
             Era::Legacy => self.drain.is_draining() && request.method == Method::Initialize,
-            Era::Modern => self.drain.came_while_draining(arrival) && !request.method.is_about_task(),
+            Era::Modern => self.drain.came_while_draining(arrival) && !peek::continues(request),
         };
         if is_new { Err(reject(Refusal::Draining.into())) } else { Ok(()) }
     }

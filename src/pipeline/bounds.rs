@@ -1,7 +1,7 @@
 //! Limits for names and descriptions in a message: everything that is stored, compared or forwarded has its
 //! own limit, far below that of a whole message.
 
-use crate::mcp::{RawJson, RawObject, Request, RpcError};
+use crate::mcp::{ID_BYTES_MAX, RawJson, RawObject, Request, RpcError};
 
 /// Longest name, URI, cursor or task id in a request, as JSON. Many of them are kept and compared.
 const NAME_BYTES_MAX: usize = 8_192;
@@ -13,6 +13,11 @@ const NAMES: [&str; 5] = ["uri", "name", "cursor", "taskId", "ref"];
 /// # Errors
 /// -32602 with status 400, naming the value that is too long.
 pub(super) fn check_names(request: &Request) -> Result<(), RpcError> {
+    // Every progress notification repeats it.
+    if let Some(token) = request.meta.progress_token.as_ref().filter(|token| token.get().len() > ID_BYTES_MAX)
+    {
+        return Err(too_long("params._meta.progressToken", token.get().len(), ID_BYTES_MAX));
+    }
     // Hardly any message is that long.
     let long = request.params.iter().filter(|(_, value)| value.get().len() > NAME_BYTES_MAX);
     for (member, value) in long {

@@ -131,7 +131,7 @@ async fn evict_while_low(pipeline: Arc<Pipeline>) {
         while let Some(client) = sessions.largest().filter(|_| !sessions.is_low()) {
             if shed.insert(client) {
                 sessions.drop_unread(client);
-            } else if !pipeline.evict_session(Shortage::Bytes, None) {
+            } else if sessions.is_low_without_events() || !pipeline.evict_session(Shortage::Bytes, None) {
                 break;
             }
             tokio::task::yield_now().await;

@@ -50,18 +50,15 @@ impl Pipeline {
 
     /// Opens a session. If there is no room, the client with the most sessions loses one.
     fn open_session(&self, params: &SessionParams) -> Result<Arc<Session>, Refusal> {
-        let now_ms = clock::monotonic_ms();
+        let (now_ms, client) = (clock::monotonic_ms(), ClientKey::of(&params.principal, params.address));
         let mut opened = self.sessions.open(params.clone(), now_ms);
         for _ in 0..EVICTIONS_MAX {
-            let shortage = match opened {
-                Err(Refusal::SessionsFull) => Shortage::Sessions,
-                Err(Refusal::SessionBytesFull) => Shortage::Bytes,
-                _ => break,
+            let is_freed = match opened {
+                Err(Refusal::SessionsFull) => self.evict_session(Shortage::Sessions, Some(client)),
+                Err(Refusal::SessionBytesFull) => self.free_session_bytes(params.described_bytes, client),
+                _ => false,
             };
-            let largest = self.sessions.largest().filter(|_| shortage == Shortage::Bytes);
-            if !largest.is_some_and(|largest| self.sessions.drop_unread(largest))
-                && !self.evict_session(shortage, Some(ClientKey::of(&params.principal, params.address)))
-            {
+            if !is_freed {
                 break;
             }
             opened = self.sessions.open(params.clone(), now_ms);

@@ -15,7 +15,7 @@ use crate::mcp::{
     Caller, Era, LogLevel, Method, Notification, RawJson, RawObject, Request, Responder, Routing, RpcError,
     SessionPort, code,
 };
-use crate::session::{NotBegun, RunningRequest, Session, Shortage};
+use crate::session::{NotBegun, RunningRequest, Session};
 
 impl Pipeline {
     pub(super) fn serve_legacy(
@@ -146,8 +146,7 @@ impl Pipeline {
         if session.has_half_of_memory() {
             return Err(Refusal::SubscriptionsFull);
         }
-        let has_room =
-            self.sessions.has_room() || self.evict_session(Shortage::Bytes, Some(session.client()));
+        let has_room = self.sessions.has_room(0) || self.free_session_bytes(0, session.client());
         has_room.then_some(()).ok_or(Refusal::SessionBytesFull)
     }
 }

@@ -64,6 +64,7 @@ use crate::relay::Relay;
 use crate::router::{Router, Routes};
 use crate::session::{Session, Sessions, Shortage, mint};
 use crate::telemetry::Traces;
+use crate::telemetry::metrics::Metric;
 use crate::util::clock;
 
 /// Components of a pipeline.
@@ -276,9 +277,23 @@ impl Pipeline {
         let idle = self.sessions.next_to_evict(shortage, client, clock::monotonic_ms());
         idle.inspect(|session| {
             self.recorder.session_evicted();
+            let total = self.recorder.metrics().total(Metric::SessionsEvicted);
+            // Any client can cause them.
+            if total.is_power_of_two() {
+                let key =
+                    if shortage == Shortage::Bytes { "session.bytes_max" } else { "session.per_node_max" };
+                tracing::warn!(key, total, "evicted a session of the client that uses most");
+            }
             self.end(session);
         })
         .is_some()
+    }
+
+    /// Frees memory of sessions for `bytes` of `client`: stored events first. False if nothing can go.
+    fn free_session_bytes(&self, bytes: usize, client: ClientKey) -> bool {
+        self.sessions.drop_delivered();
+        self.sessions.largest().into_iter().for_each(|largest| self.sessions.drop_unread(largest));
+        self.sessions.has_room(bytes) || self.evict_session(Shortage::Bytes, Some(client))
     }
 
     /// Cancelled when this node drains.

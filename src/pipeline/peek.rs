@@ -5,20 +5,24 @@ use bytes::Bytes;
 
 use super::{Pipeline, Rejected, batch};
 use crate::mcp::refusal::Refusal;
-use crate::mcp::{Id, Message, Method, RpcError, code, parse};
+use crate::mcp::{Id, Message, Method, Request, RpcError, code, parse};
 
 impl Pipeline {
-    /// Whether a node that stops still serves `frame`: a ping, or something that a running call may wait for.
-    /// That is the response to a server request, a cancellation, or a request about a task.
+    /// Whether a node that stops still serves `frame`: a ping, or something that a call may wait for. That is
+    /// also a request about a task, and one that continues a call.
     #[must_use]
     pub fn is_awaited(frame: &Bytes) -> bool {
-        let is_awaited = |message: Bytes| match parse(message) {
-            Ok(Message::Response(_)) => true,
-            Ok(Message::Notification(notification)) => notification.method == Method::Cancelled,
-            Ok(Message::Request(request)) => request.method == Method::Ping || request.method.is_about_task(),
-            Err(_) => false,
-        };
-        is_awaited(frame.clone()) || batch::split(frame).is_ok_and(|all| all.into_iter().all(is_awaited))
+        all(frame, |message| match message {
+            Message::Request(request) => request.method == Method::Ping || continues(request),
+            message => ends_wait(message),
+        })
+    }
+
+    /// Whether `frame` has only responses to server requests, and cancellations. They begin no work, so even a
+    /// connection that is refused may bring them.
+    #[must_use]
+    pub fn ends_wait(frame: &Bytes) -> bool {
+        all(frame, ends_wait)
     }
 
     /// The refusal of another `frame` at a node that stops; `None` if it expects no response.
@@ -48,4 +52,23 @@ impl Pipeline {
             _ => Ok(()),
         }
     }
+}
+
+/// Whether `request` goes on with work that an earlier one has begun.
+pub(super) fn continues(request: &Request) -> bool {
+    request.method.is_about_task() || request.params.present("requestState").is_some()
+}
+
+fn ends_wait(message: &Message) -> bool {
+    match message {
+        Message::Request(_) => false,
+        Message::Notification(notification) => notification.method == Method::Cancelled,
+        Message::Response(_) => true,
+    }
+}
+
+/// Whether `holds` for the message in `frame`, or for all of its batch.
+fn all(frame: &Bytes, holds: fn(&Message) -> bool) -> bool {
+    let holds = |message: Bytes| parse(message).is_ok_and(|message| holds(&message));
+    holds(frame.clone()) || batch::split(frame).is_ok_and(|all| all.into_iter().all(holds))
 }

@@ -19,6 +19,8 @@ const LARGE: (usize, usize) = (1, 4);
 #[derive(Debug)]
 pub(super) struct Budget {
     used: AtomicUsize,
+    /// The part of `used` that is stored events.
+    events: AtomicUsize,
     max: usize,
     high: Notify,
 }
@@ -39,7 +41,7 @@ pub(super) struct Account {
 
 impl Budget {
     pub(super) fn new(max: usize) -> Arc<Budget> {
-        Arc::new(Budget { used: AtomicUsize::new(0), max, high: Notify::new() })
+        Arc::new(Budget { used: AtomicUsize::new(0), events: AtomicUsize::new(0), max, high: Notify::new() })
     }
 
     pub(super) fn used(&self) -> usize {
@@ -54,6 +56,11 @@ impl Budget {
     /// Whether enough has been given back.
     pub(super) fn is_low(&self) -> bool {
         self.used() <= part(self.max, LOW)
+    }
+
+    /// Whether it would be if there were no stored events.
+    pub(super) fn is_low_without_events(&self) -> bool {
+        self.used().saturating_sub(self.events.load(Ordering::Relaxed)) <= part(self.max, LOW)
     }
 
     /// Resolves when sessions should be ended to free memory.
@@ -92,6 +99,16 @@ impl Account {
     pub(super) fn free(&self, bytes: usize) {
         self.holder.bytes.fetch_sub(bytes, Ordering::Relaxed);
         self.budget.used.fetch_sub(bytes, Ordering::Relaxed);
+    }
+
+    pub(super) fn charge_event(&self, bytes: usize) {
+        self.budget.events.fetch_add(bytes, Ordering::Relaxed);
+        self.charge(bytes);
+    }
+
+    pub(super) fn free_event(&self, bytes: usize) {
+        self.free(bytes);
+        self.budget.events.fetch_sub(bytes, Ordering::Relaxed);
     }
 
     /// Whether its client uses at least half of the budget.

@@ -228,7 +228,7 @@ mod tests {
         assert!(futures_util::poll!(short.as_mut()).is_pending());
         session.push_level(vec![b'y'; 2_000].into());
         assert!(futures_util::poll!(short.as_mut()).is_ready());
-        assert!(!sessions.is_low() && sessions.has_room());
+        assert!(!sessions.is_low() && sessions.has_room(0));
         sessions.end(&session);
         assert!(sessions.is_low());
     }

@@ -255,9 +255,10 @@ impl Session {
         self.state.lock().streams.drop_notifications()
     }
 
-    /// Replaces the oldest large result by an error; false if there is none.
+    /// Replaces the oldest large result by an error, or else drops a small one; false if there is none.
     pub(super) fn drop_result(&self) -> bool {
-        self.state.lock().streams.drop_result()
+        let streams = &mut self.state.lock().streams;
+        streams.drop_result() || streams.forget_oldest_finished()
     }
 
     /// Whether the sessions of its client use half of `session.bytes_max`.

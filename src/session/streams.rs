@@ -60,7 +60,7 @@ impl Streams {
         if let Some(response) = log.response_for_dropped(start) {
             let size = log.push(response);
             self.bytes += size;
-            self.account.charge(size);
+            self.account.charge_event(size);
         }
         Some((reader, start))
     }
@@ -127,7 +127,7 @@ impl Streams {
         log.finished = last;
         let size = log.push(kept);
         self.bytes += size;
-        self.account.charge(size);
+        self.account.charge_event(size);
         self.fit();
     }
 
@@ -203,7 +203,8 @@ impl Streams {
         }
     }
 
-    fn forget_oldest_finished(&mut self) -> bool {
+    /// Drops the oldest finished stream without a reader; false if there is none.
+    pub(super) fn forget_oldest_finished(&mut self) -> bool {
         let oldest = self.logs.iter().find(|log| log.finished && !log.attached).map(|log| log.stream);
         oldest.inspect(|stream| self.forget(*stream)).is_some()
     }
@@ -217,7 +218,7 @@ impl Streams {
 
     fn free(&mut self, size: usize) {
         self.bytes -= size;
-        self.account.free(size);
+        self.account.free_event(size);
     }
 }
 

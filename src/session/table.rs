@@ -111,28 +111,29 @@ impl Sessions {
         self.counts.lock().holders.largest(Shortage::Bytes)
     }
 
-    /// Drops unread notifications of `client`, and then its unread results, until enough is free. False if it
-    /// has none.
-    pub fn drop_unread(&self, client: ClientKey) -> bool {
+    /// Drops unread notifications of `client`, and then its unread results, until enough is free.
+    pub fn drop_unread(&self, client: ClientKey) {
         let sessions: Vec<_> = self.counts.lock().holders.of(client).cloned().collect();
-        let mut is_dropped = false;
         for drop_some in [Session::drop_notifications, Session::drop_result] {
             for session in &sessions {
-                while !self.is_low() && drop_some(session) {
-                    is_dropped = true;
-                }
+                while !self.is_low() && drop_some(session) {}
             }
         }
-        is_dropped
     }
 
-    /// Whether sessions may keep more bytes than they do.
+    /// Whether sessions may keep `bytes` more than they do.
     #[must_use]
-    pub fn has_room(&self) -> bool {
-        self.budget.has_room(0)
+    pub fn has_room(&self, bytes: usize) -> bool {
+        self.budget.has_room(bytes)
     }
 
-    /// Whether bytes are so few that no session has to go for them.
+    /// Whether no session has to go for memory, because stored events can.
+    #[must_use]
+    pub fn is_low_without_events(&self) -> bool {
+        self.budget.is_low_without_events()
+    }
+
+    /// Whether bytes are so few that nothing has to go for them.
     #[must_use]
     pub fn is_low(&self) -> bool {
         self.budget.is_low()
@@ -427,7 +428,7 @@ mod tests {
         let session = sessions.open(params("a"), 0).unwrap();
         let (mut reader, result) = (session.open_stream(Id::from_number(7)), vec![b'x'; 5_000]);
         session.write(reader.stream(), LoggedEvent::Message(result.clone().into()), true);
-        assert!(!sessions.drop_unread(sessions.largest().unwrap()));
+        sessions.drop_unread(sessions.largest().unwrap());
         assert_eq!(reader.next().await.unwrap().1, LoggedEvent::Message(result.into()));
     }
 }

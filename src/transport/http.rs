@@ -43,6 +43,7 @@ use crate::config::{self, ServiceConfig};
 use crate::mcp::refusal::Refusal;
 use crate::memory::ClientMemory;
 use crate::net::{Admitted, Ending, PARTING_TIME, Protocol, Serving, Socket, SocketLimits, Stream, part};
+use crate::pipeline::Pipeline;
 use crate::util::timer;
 use crate::util::timer::Deadline;
 
@@ -53,7 +54,7 @@ const REFUSED_TIME: Duration = Duration::from_secs(1);
 const ADMIN_TIME: Duration = Duration::from_secs(12);
 /// Bytes of the body of a request at a full node. An admin request is a few numbers.
 const REFUSED_BODY_MAX: usize = 4096;
-/// Bytes of the body at a node that stops: its running calls may wait for responses of their clients.
+/// Bytes of the body of any other refused connection: running calls may wait for responses of their clients.
 const LAST_BODY_MAX: usize = 256 * 1024;
 
 /// Time without a request after which a connection is parked.
@@ -322,7 +323,7 @@ impl Protocol for HttpProtocol {
     }
 
     /// Responds to one request: as usual if it is about the node itself, so that probes and operators reach a
-    /// full node, otherwise with the refusal.
+    /// full node, or if it ends the wait of a call. Otherwise with the refusal, or not at all if it is blocked.
     async fn refuse(self: Arc<Self>, stream: Stream, address: SocketAddr, refusal: Refusal) {
         let (remote, has_asked) = (self.proxies.remote(address), AtomicBool::new(false));
         let is_whole = Arc::new(AtomicBool::new(false));
@@ -332,17 +333,26 @@ impl Protocol for HttpProtocol {
             sign(&mut request, ConnectionInfo { client, connection: None });
             let (routes, is_whole) = (self.routes.clone(), is_whole.clone());
             Box::pin(async move {
+                let refused = || match refusal {
+                    Refusal::Blocked => Err(refusal),
+                    _ => Ok(response::refusal(refusal, address.port().into())),
+                };
+                let is_of_node = refusal != Refusal::Blocked && is_about_the_node(request.uri().path());
                 let is_last = refusal == Refusal::Stopping;
-                if !is_last && !is_about_the_node(request.uri().path()) {
-                    return Ok(response::refusal(refusal, address.port().into()));
-                }
                 let (head, body) = request.into_parts();
-                let bytes_max = if is_last { LAST_BODY_MAX } else { REFUSED_BODY_MAX };
-                let Ok(body) = Limited::new(body, bytes_max).collect().await else {
-                    return Ok(StatusCode::PAYLOAD_TOO_LARGE.into_response());
+                let is_served = is_last || is_of_node;
+                if !(is_served || streamable::is_in_session(&head)) {
+                    return refused();
+                }
+                let bytes_max = if is_of_node && !is_last { REFUSED_BODY_MAX } else { LAST_BODY_MAX };
+                let body = match Limited::new(body, bytes_max).collect().await.map(|body| body.to_bytes()) {
+                    Ok(body) if is_served || Pipeline::ends_wait(&body) => body,
+                    Err(_) if is_served => return Ok(StatusCode::PAYLOAD_TOO_LARGE.into_response()),
+                    _ => return refused(),
                 };
                 is_whole.store(true, Ordering::Relaxed);
-                routes.call(Request::from_parts(head, Body::from(body.to_bytes()))).await
+                let Ok(response) = routes.call(Request::from_parts(head, Body::from(body))).await;
+                Ok(response)
             })
         });
         let mut http = self.http.clone();
@@ -354,7 +364,7 @@ impl Protocol for HttpProtocol {
             served = timeout(ADMIN_TIME, poll_fn(|cx| exchange.poll_without_shutdown(cx))).await;
         }
         let mut stream = exchange.into_parts().io.into_inner();
-        if served.is_err() && !has_asked.load(Ordering::Relaxed) {
+        if served.is_err() && !has_asked.load(Ordering::Relaxed) && refusal != Refusal::Blocked {
             let _ = timeout(PARTING_TIME, stream.write_all(unasked(refusal, address).as_bytes())).await;
         }
         part(&mut stream).await;

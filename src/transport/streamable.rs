@@ -84,11 +84,16 @@ pub(super) fn is_leaving(service: &HttpService, sender: &ConnectionInfo) -> bool
     is_told && service.pipeline.stop().is_cancelled()
 }
 
-/// Whether a request may belong to a call that runs: a message in a session, or the rest of a stream.
+/// Whether a request may belong to a call that runs: a message, or the rest of a stream.
 fn may_continue(parts: &Parts) -> bool {
     let has = |name: &str| parts.headers.contains_key(name);
-    has(SESSION_ID.as_str()) && (parts.method == http::Method::POST || has("last-event-id"))
-        || parts.uri.path() == sse_pair::MESSAGES
+    parts.method == http::Method::POST || has(SESSION_ID.as_str()) && has("last-event-id")
+}
+
+/// Whether a request brings a message to a session.
+pub(super) fn is_in_session(parts: &Parts) -> bool {
+    let is_posted = parts.method == http::Method::POST && parts.uri.path().starts_with("/mcp");
+    is_posted && (parts.headers.contains_key(SESSION_ID) || parts.uri.path() == sse_pair::MESSAGES)
 }
 
 async fn post(

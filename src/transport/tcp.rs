@@ -98,8 +98,12 @@ impl Protocol for LineProtocol {
         }
     }
 
-    async fn refuse(self: Arc<Self>, mut stream: Stream, _: SocketAddr, refusal: Refusal) {
-        let error = RpcError::from(refusal);
+    async fn refuse(self: Arc<Self>, mut stream: Stream, remote: SocketAddr, refusal: Refusal) {
+        if refusal == Refusal::Blocked {
+            return;
+        }
+        let retry_after_ms = 1_000 * refusal.retry_after_s(remote.port().into());
+        let error = RpcError::from(refusal).with_data(&serde_json::json!({ "retryAfterMs": retry_after_ms }));
         let line = [&Rejected::from(error).outcome().body, b"\n".as_slice()].concat();
         if matches!(timeout(PARTING_TIME, stream.write_all(&line)).await, Ok(Ok(()))) {
             part(&mut stream).await;

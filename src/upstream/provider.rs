@@ -64,6 +64,11 @@ impl UpstreamProvider {
         self.connections.stop.cancel();
     }
 
+    /// Resolves when no call there waits for its client, and those that did have ended.
+    pub(super) async fn suspended_calls_ended(&self) {
+        self.connections.suspended.all_ended().await;
+    }
+
     /// Current state.
     pub(super) fn health(&self) -> Upstream {
         let connections = &self.connections;

@@ -164,6 +164,13 @@ impl Upstreams {
         self.all().iter().map(|upstream| upstream.health()).collect()
     }
 
+    /// Resolves when no call waits for its client, and those that did have ended.
+    pub async fn suspended_calls_ended(&self) {
+        for upstream in self.all() {
+            upstream.suspended_calls_ended().await;
+        }
+    }
+
     /// The tools of all, also the hidden ones.
     #[must_use]
     pub fn tools(&self) -> Vec<Tool> {

@@ -138,8 +138,8 @@ impl UpstreamState {
             }
             NoPermit::ClientFull => {
                 let reason = format!(
-                    "{of_client_max} requests from your address are already in flight there \
-                     (gateway.client_percent_max)"
+                    "{of_client_max} of your requests are in flight there, or were cancelled just now \
+                     (gateway.client_percent_max of gateway.queue_requests_max)"
                 );
                 self.refused(&request.method, Refusal::ClientRequestsFull, &reason)
             }
@@ -233,7 +233,7 @@ impl UpstreamState {
             NoPermit::Full => (Refusal::UpstreamSessionsFull, slots.max, "", key),
             NoPermit::ClientFull => {
                 let key = "gateway.client_percent_max";
-                (Refusal::ClientSessionsFull, slots.of_client_max, " from your address", key)
+                (Refusal::ClientSessionsFull, slots.of_client_max, " of yours", key)
             }
         };
         let reason = format!("{max} sessions{whose} are open there already and none is idle ({key})");

@@ -2,13 +2,14 @@
 
 import json
 import os
+import signal
 import subprocess
 import sys
 from concurrent.futures import ThreadPoolExecutor
 from itertools import cycle
 
 import pytest
-from node import ROOT, TIMEOUT, call_tool, request, tool_request, wait_for
+from node import ROOT, TIMEOUT, call_tool, is_zombie, request, tool_request, wait_for
 
 FAKE = ROOT / "tests" / "upstream" / "fake_stdio.py"
 SDK_SERVER = ROOT / "tests" / "e2e" / "python" / "upstream_server.py"
@@ -58,6 +59,22 @@ def test_a_client_responds_at_another_node_than_the_one_that_asked(new_cluster, 
     message["params"] |= {"requestState": asked["requestState"], "inputResponses": {}}
     answer = json.loads(request(f"{cluster.url(1)}/mcp", message, headers)[2])
     assert answer["error"]["code"] == -32602 and "not valid or has expired" in answer["error"]["message"], answer
+
+
+@pytest.mark.parametrize("entry", [2, 1], ids=["at that node", "at another node"])
+def test_a_node_that_stops_waits_for_the_response_to_a_suspended_call(entry, new_cluster, tmp_path):
+    upstream = f'command = "{sys.executable}"\nargs = ["{FAKE}", "--eras", "legacy"]\n[drain]\ntimeout_ms = 600_000'
+    cluster = new_cluster(nodes=3, config=config(tmp_path, upstream))
+    cluster.script("start")
+    wait_for("the upstream of node 2", lambda: "old__ask" in str(request_tools(cluster.url(2))))
+    asked, pid = send(cluster.url(2), "old__ask", {}), cluster.pid(2)
+    os.kill(pid, signal.SIGTERM)
+    body, headers = tool_request("old__echo", {})
+    wait_for("node 2 refuses new calls", lambda: request(f"{cluster.url(2)}/mcp", body.encode(), headers)[0] == 503)
+    answers = {key: {"action": "accept", "content": {"name": "Ada"}} for key in asked["inputRequests"]}
+    result = send(cluster.url(entry), "old__ask", {}, requestState=asked["requestState"], inputResponses=answers)
+    assert result["answered"]["content"]["name"] == "Ada"
+    wait_for("node 2 has stopped", lambda: not os.path.exists(f"/proc/{pid}") or is_zombie(pid))
 
 
 def test_forged_states_are_not_forwarded_and_a_replayed_one_meets_a_limit(new_cluster, tmp_path):

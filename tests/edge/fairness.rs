@@ -169,3 +169,25 @@ async fn a_listening_client_waits_for_a_busy_upstream_and_is_told_of_a_refused_s
     assert_eq!(client.ask("subscriptions/listen", wanted).await["error"]["code"], 42_910);
     nothing_is_charged(&server).await;
 }
+
+#[tokio::test]
+async fn a_progress_token_is_limited_like_an_id() {
+    let server = Server::start().await;
+    for (length, status) in [(1_022, 200), (1_023, 400)] {
+        let call = json!({ "name": "echo", "_meta": { "progressToken": "x".repeat(length) } });
+        assert_eq!(modern::ask(&mut server.wire().await, "tools/call", call).await.status, status);
+    }
+}
+
+#[tokio::test]
+async fn a_flood_of_notifications_ends_no_idle_session_of_its_client() {
+    let server = Server::with(|config| config.session.bytes_max = MB).await;
+    let mut client = Client::connect(&server, Transport::Http, Age::Legacy).await;
+    for _ in 0..20 {
+        server.session().await;
+    }
+    server.fake.gate.add_permits(10);
+    (0..10).for_each(|_| _ = client.call("flood", json!({ "count": 300, "size": 50_000 })));
+    server.fake.until_finished(10).await;
+    assert_eq!(server.edge.pipeline().sessions().len(), 21);
+}

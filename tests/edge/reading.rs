@@ -130,3 +130,37 @@ async fn the_end_of_an_event_stream_is_noticed_behind_unread_bytes() {
         until("the stream ends", || listeners.used() == 0).await;
     }
 }
+
+#[tokio::test]
+async fn a_response_reaches_its_call_although_its_new_connection_is_refused_or_blocked() {
+    for (transport, is_blocked) in
+        [Transport::Http, Transport::Sse].into_iter().flat_map(|it| [(it, false), (it, true)])
+    {
+        let server = Server::with(|config| match is_blocked {
+            true => {
+                (config.limits.exempt, config.limits.block_after_violations) = (Vec::new(), 1);
+                (config.limits.tool_calls_per_second, config.limits.burst_s) = (1, 1);
+            }
+            false => config.http.connections_max = 8,
+        })
+        .await;
+        let mut client = Client::connect(&server, transport, Age::Legacy).await;
+        let id = client.call("ask", json!({}));
+        let server_request = client.next().await;
+        let mut neighbours = Vec::new();
+        loop {
+            let mut wire = server.wire().await;
+            let status = modern::ask(&mut wire, "tools/call", json!({ "name": "echo" })).await.status;
+            neighbours.push(wire);
+            if status != 200 {
+                break;
+            }
+        }
+        client.write(accept(&server_request));
+        let reply = client.next().await;
+        assert!(
+            reply["id"] == id && reply.to_string().contains("accept"),
+            "{transport:?} {is_blocked}: {reply}"
+        );
+    }
+}

@@ -316,3 +316,18 @@ async fn an_input_request_whose_user_has_left_gives_way_to_another_client_of_a_s
         upstreams.stop().await;
     }
 }
+
+#[tokio::test]
+async fn a_shared_process_gets_a_response_to_its_input_request_when_the_call_is_given_up() {
+    let (upstreams, provider) = start_one(fake("up", &["--eras", "legacy"]));
+    let (stop, other) = (CancellationToken::new(), client(Era::Legacy));
+    let leaves = stop.clone();
+    let leaving = Client::legacy().responding(move |_| {
+        leaves.cancel();
+        None
+    });
+    assert!(stop.run_until_cancelled(leaving.call(&provider, "ask", "{}")).await.is_none());
+    lines_with(&provider, &other, "cancel", 2).await;
+    assert_eq!(other.call(&provider, "ask", "{}").await.result()["answered"]["content"]["name"], "Ada");
+    upstreams.stop().await;
+}

@@ -16,6 +16,7 @@ use tokio::sync::oneshot;
 use tokio::time::Instant;
 use tokio_util::sync::{CancellationToken, DropGuard};
 use tokio_util::task::TaskTracker;
+use tokio_util::task::task_tracker::TaskTrackerToken;
 
 use crate::auth::Principal;
 use crate::mcp::{
@@ -45,6 +46,8 @@ pub(in crate::upstream) struct SuspendedCalls {
     /// Time for a client to send its responses.
     input_timeout: Duration,
     calls: Mutex<HashMap<String, Claim>>,
+    /// Calls that were suspended, and whose clients have no result yet.
+    unfinished: TaskTracker,
     tasks: TaskTracker,
     stop: CancellationToken,
 }
@@ -67,6 +70,7 @@ struct SuspendedCall {
     outcome: Option<Outcome>,
     /// That of its request.
     charge: Option<Arc<Charge>>,
+    unfinished: Option<TaskTrackerToken>,
     _cancel: DropGuard,
 }
 
@@ -77,7 +81,20 @@ impl SuspendedCalls {
         tasks: TaskTracker,
         stop: CancellationToken,
     ) -> Arc<SuspendedCalls> {
-        Arc::new(SuspendedCalls { states, input_timeout, calls: Mutex::default(), tasks, stop })
+        Arc::new(SuspendedCalls {
+            states,
+            input_timeout,
+            calls: Mutex::default(),
+            unfinished: TaskTracker::new(),
+            tasks,
+            stop,
+        })
+    }
+
+    /// Resolves when no call is suspended, and those that were have ended.
+    pub(in crate::upstream) async fn all_ended(&self) {
+        self.unfinished.close();
+        self.unfinished.wait().await;
     }
 
     /// The state in `request` that names a suspended call.
@@ -108,6 +125,7 @@ impl SuspendedCalls {
             kept: Vec::new(),
             outcome: None,
             charge: request.meta.charge.clone(),
+            unfinished: None,
             _cancel: cancelled.drop_guard(),
         };
         outcome(request, caller, self.go_on(call, || repeated(request, caller), responder).await)
@@ -164,6 +182,7 @@ impl SuspendedCalls {
         result.set("inputRequests", input_requests.to_raw());
         result.set("requestState", raw(&state));
         let (result, (claim, claimed)) = (result.to_raw(), oneshot::channel());
+        call.unfinished.get_or_insert_with(|| self.unfinished.token());
         self.calls.lock().insert(state.clone(), (repeated(), claim));
         self.tasks.spawn(self.clone().suspend(state, call, result.get().len(), claimed));
         Ok(result)

@@ -84,8 +84,7 @@ impl McpClient {
     ) -> Outcome {
         let (era, owner) = (caller.era(), RequestOwner::of(caller));
         let silence = Duration::from_millis(self.state.options.upstream.timeout_ms);
-        let (sender, mut inbox) =
-            self.is_spoken_of(era).then(|| inbox(request.meta.progress_token.clone())).unzip();
+        let (sender, mut inbox) = self.is_spoken_of(era).then(|| inbox(request)).unzip();
         if self.requests().turns.has_open() && !caller.capabilities.for_input_requests().is_empty() {
             Box::pin(self.requests().turns.make_way(request, &owner, &self.state)).await;
         }

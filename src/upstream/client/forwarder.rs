@@ -87,7 +87,7 @@ pub(super) struct Forwarder<'a> {
     client: &'a Arc<McpClient>,
     /// Made with the first server request.
     tasks: Option<FuturesUnordered<Task<'a>>>,
-    open: HashMap<Id, CancellationToken>,
+    open: HashMap<Id, (Method, CancellationToken)>,
     /// Made with the first server request of a shared process.
     turn: Option<(Arc<Turn>, DropGuard)>,
 }
@@ -149,7 +149,7 @@ impl<'a> Forwarder<'a> {
                 }
             },
             Inbound::RequestCancelled(id) => {
-                if let Some(cancelled) = self.open.get(&id) {
+                if let Some((_, cancelled)) = self.open.get(&id) {
                     cancelled.cancel();
                 }
                 Ok(())
@@ -178,7 +178,7 @@ impl<'a> Forwarder<'a> {
             return;
         }
         let cancelled = CancellationToken::new();
-        self.open.insert(id.clone(), cancelled.clone());
+        self.open.insert(id.clone(), (request.method.clone(), cancelled.clone()));
         let (method, params) = client.server_request(self.caller, request);
         // Where the connection belongs to the client's session, the server request outlives the call.
         let (is_own, charge) = (client.sink.caller().is_some(), self.request.meta.charge.as_deref());
@@ -206,6 +206,19 @@ impl<'a> Forwarder<'a> {
             let _ = client.transport.send(charged(charge, encode_response(&id, &response))).await;
             id
         }));
+    }
+}
+
+impl Drop for Forwarder<'_> {
+    /// A shared process gets a response to what it has asked, so that it ends the call.
+    fn drop(&mut self) {
+        let open =
+            self.open.iter().filter(|(_, (_, cancelled))| self.turn.is_some() && !cancelled.is_cancelled());
+        for (id, (method, _)) in open {
+            self.client
+                .transport
+                .try_send(encode_response(id, &unanswered(method).map_err(ServerRequestError::Refused)));
+        }
     }
 }
 
