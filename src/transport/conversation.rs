@@ -141,12 +141,16 @@ impl Conversation {
     ) -> Result<Pause, L::Error> {
         loop {
             let step = poll_fn(|cx| {
-                if closing.is_none()
+                // What has arrived by now is served.
+                let step = self.poll_step(cx, link, &mut closing);
+                if step.is_pending()
+                    && closing.is_none()
                     && let Poll::Ready(is_idle) = leaves.as_mut().poll(cx)
                 {
                     closing = Some(Pause::Leaves(is_idle));
+                    return self.poll_step(cx, link, &mut closing);
                 }
-                self.poll_step(cx, link, &mut closing)
+                step
             });
             let (frame, is_new) = match step.await? {
                 Step::Arrived(frame) => (frame, true),
@@ -155,7 +159,7 @@ impl Conversation {
             };
             let is_large = frame.len() > LARGE_BYTES;
             let frame = match closing {
-                Some(Pause::Leaves(_)) => self.refuse_new(frame),
+                Some(Pause::Leaves(_)) if self.calls.is_some() => self.refuse_new(frame),
                 _ if is_new => self.delay(frame),
                 _ => Some(frame),
             };
@@ -302,7 +306,7 @@ impl Conversation {
         None
     }
 
-    /// Refuses new work on a connection that is to close. Returns a message that running calls may wait for.
+    /// Refuses new work on a connection that waits for its last calls. Returns a message that running calls may wait for.
     fn refuse_new(&mut self, frame: Bytes) -> Option<Bytes> {
         if Pipeline::is_awaited(&frame) {
             return Some(frame);
@@ -385,7 +389,7 @@ impl Conversation {
     }
 
     /// Runs the calls of an idle connection. Ready when there is something to write or to begin.
-    fn poll_idle(&mut self, cx: &mut Context<'_>) -> Poll<()> {
+    pub(super) fn poll_idle(&mut self, cx: &mut Context<'_>) -> Poll<()> {
         match self.poll_calls(cx).or_else(|| self.poll_streams(cx)) {
             Some(message) => {
                 self.queue(message);

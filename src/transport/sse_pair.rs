@@ -5,6 +5,7 @@
 
 use std::collections::HashMap;
 use std::convert::Infallible;
+use std::future::poll_fn;
 use std::pin::pin;
 use std::sync::Arc;
 use std::task::{Context, Poll, ready};
@@ -13,17 +14,17 @@ use std::time::Duration;
 use axum::body::Body;
 use axum::response::Response;
 use bytes::Bytes;
+use futures_util::future::BoxFuture;
 use futures_util::{FutureExt as _, stream};
 use http::StatusCode;
 use http::request::Parts;
 use parking_lot::Mutex;
-use tokio::sync::{mpsc, oneshot};
-use tokio_util::sync::PollSender;
+use tokio::sync::oneshot;
 use tokio_util::task::AbortOnDropHandle;
 
 use super::body;
 use super::connection_info::ConnectionInfo;
-use super::conversation::Conversation;
+use super::conversation::{Conversation, Pause};
 use super::link::{Link, Received};
 use super::streamable::{check_content, is_leaving, stopping};
 use super::{HttpService, response, sse};
@@ -55,7 +56,7 @@ struct SseStream {
     id: Arc<str>,
     connection: Admitted,
     /// The next message of the conversation.
-    messages: mpsc::Receiver<Bytes>,
+    messages: QueueReceiver<Bytes>,
     /// Tells the conversation that the connection is to close; `None` once it has.
     leave: Option<oneshot::Sender<()>>,
     _conversation: AbortOnDropHandle<()>,
@@ -66,7 +67,11 @@ struct SseStream {
 /// The two queues between a conversation and its HTTP requests.
 struct Queues {
     posted: QueueReceiver<Posted>,
-    messages: PollSender<Bytes>,
+    /// The message that has ended the wait of an idle conversation.
+    first: Option<Posted>,
+    messages: QueueSender<Bytes>,
+    /// A message that waits for room among `messages`.
+    sending: Option<BoxFuture<'static, bool>>,
 }
 
 impl Drop for SseStream {
@@ -81,14 +86,10 @@ pub(super) fn open(service: &Arc<HttpService>, info: &ConnectionInfo) -> Respons
     let id = service.pipeline.mint_id();
     let (sender, posted) = queue::bounded(WAITING_MAX);
     service.sse_streams.0.lock().insert(id.clone(), sender);
-    let ((sent, messages), (leave, leaves)) = (mpsc::channel(1), oneshot::channel());
-    let mut conversation =
-        Conversation::new(service, Transport::Sse, info.client.clone(), connection.clone());
-    let task = tokio::spawn(async move {
-        let (mut queues, leaves) =
-            (Queues { posted, messages: PollSender::new(sent) }, pin!(leaves.map(|_| false)));
-        let _ = conversation.serve(&mut queues, leaves, None).await;
-    });
+    let ((sent, messages), (leave, leaves)) = (queue::bounded(1), oneshot::channel());
+    let conversation = Conversation::new(service, Transport::Sse, info.client.clone(), connection.clone());
+    let queues = Queues { posted, first: None, messages: sent, sending: None };
+    let task = tokio::spawn(converse(conversation, Box::new(queues), leaves));
     let open = SseStream {
         service: service.clone(),
         id,
@@ -102,6 +103,32 @@ pub(super) fn open(service: &Arc<HttpService>, info: &ConnectionInfo) -> Respons
     let chunks =
         stream::unfold(open, |mut open| async move { Some((Ok::<_, Infallible>(open.next().await?), open)) });
     sse::with_headers(Body::from_stream(chunks))
+}
+
+/// Runs `conversation` until its stream has ended, or `leaves` and all calls have.
+async fn converse(
+    mut conversation: Box<Conversation>,
+    mut queues: Box<Queues>,
+    leaves: oneshot::Receiver<()>,
+) {
+    let mut leaves = pin!(leaves.map(|_| false));
+    loop {
+        // While nothing happens, the task holds no more than this.
+        let closing = poll_fn(|cx| {
+            if let Poll::Ready(first) = pin!(queues.posted.recv()).poll(cx) {
+                queues.first = first;
+                return Poll::Ready(None);
+            }
+            match conversation.poll_idle(cx) {
+                Poll::Ready(()) => Poll::Ready(None),
+                Poll::Pending => leaves.as_mut().poll(cx).map(|is_idle| Some(Pause::Leaves(is_idle))),
+            }
+        })
+        .await;
+        if Box::pin(conversation.serve(&mut *queues, leaves.as_mut(), closing)).await != Ok(Pause::Idle) {
+            return;
+        }
+    }
 }
 
 /// Takes a message for the stream that the query names.
@@ -164,20 +191,30 @@ impl Link for Queues {
     type Error = ();
 
     fn poll_receive(&mut self, cx: &mut Context<'_>) -> Poll<Result<Received, ()>> {
-        let posted = ready!(pin!(self.posted.recv()).poll(cx));
+        let posted = match self.first.take() {
+            Some(first) => Some(first),
+            None => ready!(pin!(self.posted.recv()).poll(cx)),
+        };
         Poll::Ready(posted.map(|(message, _)| Received::Message(message)).ok_or(()))
     }
 
     fn start_send(&mut self, message: Bytes) {
-        // The end of the stream is noticed at the next poll.
-        let _ = self.messages.send_item(message);
+        if !self.messages.try_send(message.clone()) {
+            let messages = self.messages.clone();
+            self.sending = Some(Box::pin(async move { messages.send(message).await }));
+        }
     }
 
     fn poll_sent(&mut self, cx: &mut Context<'_>) -> Poll<Result<(), ()>> {
-        self.messages.poll_reserve(cx).map_err(drop)
+        let is_sent = match &mut self.sending {
+            Some(sending) => ready!(sending.poll_unpin(cx)),
+            None => true,
+        };
+        self.sending = None;
+        Poll::Ready(is_sent.then_some(()).ok_or(()))
     }
 
     fn is_idle(&self) -> bool {
-        false
+        true
     }
 }

@@ -18,7 +18,7 @@ IDS = ["0", "-7", "7.0", "123456789012345678901234567890", '""', r'"\u0041\"é"'
 def test_an_idle_connection_of_each_kind_keeps_no_buffers():
     command = [sys.executable, ROOT / "scripts/call-cost.py", "idle", "--node", BINARY, "--json"]
     environment = clean_environment()
-    # The allocator returns free memory at once, not within ten seconds.
+    # The allocator returns free memory at once, not within a second.
     environment["_RJEM_MALLOC_CONF"] = "dirty_decay_ms:0,tcache:false"
     command += ["--connections", "500", "--settle", "4", "--at-once"]
     (figures,) = json.loads(subprocess.check_output(command, env=environment, timeout=RUN_TIMEOUT))

@@ -48,6 +48,7 @@ class Containers:
             "[quota]\nlease_ms = 3000\n"
             # Silent clients keep a node full for as long as a test needs.
             f"[connections]\nper_node = {PER_NODE}\nevict_idle_ms = 600000\n"
+            "[limits]\nconnections_percent_per_address = 100\n"
             "[http]\nfirst_message_timeout_ms = 600000\nheader_timeout_ms = 600000\n"
         )
         self.config.chmod(0o644)

@@ -28,7 +28,7 @@ use super::cookies::Cookies;
 use super::dialer::{dialer, proxy, tls};
 use super::framing::ResponseHead;
 use super::pool::{ConnectionPool, PooledBody};
-use super::room::{HeldRoom, Room};
+use super::room::{FREE_BYTES, HeldRoom, Room};
 use super::sse::{SseEvent, SseParser};
 use crate::auth::ClientKey;
 use crate::config::public_url;
@@ -344,6 +344,9 @@ async fn whole(
     let mut body = Limited::new(body, bytes_max);
     // Usually there is one part, which is not copied.
     let (mut first, mut whole, mut held) = (Bytes::new(), BytesMut::new(), None::<HeldRoom>);
+    if let Some(bytes) = announced.filter(|bytes| *bytes > FREE_BYTES) {
+        Box::pin(held.insert(room.of(client)).grow_to(bytes.min(bytes_max), true)).await;
+    }
     while let Some(frame) = body.frame().await {
         let frame = frame.map_err(|error| match error.is::<LengthLimitError>() {
             true => Failure::invalid(too_long(bytes_max)),
@@ -355,7 +358,7 @@ async fn whole(
             continue;
         }
         let bytes = announced.unwrap_or(first.len() + whole.len() + part.len()).min(bytes_max);
-        Box::pin(held.get_or_insert_with(|| room.of(client)).grow_to(bytes, announced.is_some())).await;
+        Box::pin(held.get_or_insert_with(|| room.of(client)).grow_to(bytes, false)).await;
         whole.reserve(bytes.saturating_sub(whole.len()));
         whole.extend_from_slice(&std::mem::take(&mut first));
         whole.extend_from_slice(&part);

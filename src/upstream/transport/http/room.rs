@@ -13,7 +13,7 @@ use crate::auth::ClientKey;
 
 const KIB: usize = 1024;
 /// Part of a response that needs no room, in bytes.
-const FREE_BYTES: usize = 64 * KIB;
+pub(super) const FREE_BYTES: usize = 32 * KIB;
 /// For each lane its largest response and its size, in KiB. Larger responses count as the last of these.
 const LANES: [(usize, usize); 3] = [(256, 16 * KIB), (2 * KIB, 16 * KIB), (16 * KIB, 32 * KIB)];
 

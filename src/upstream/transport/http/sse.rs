@@ -40,6 +40,9 @@ pub(super) struct SseParser {
     bytes_max: usize,
     lines: BoundedLines,
     event: SseEvent,
+    /// The first line of data, which is not copied, as nearly all events have no other.
+    first: Bytes,
+    /// All lines of data, if there are several.
     data: BytesMut,
     has_any: bool,
 }
@@ -51,6 +54,7 @@ impl SseParser {
             bytes_max,
             lines: BoundedLines::new(bytes_max.saturating_add(DATA.len())),
             event: SseEvent::default(),
+            first: Bytes::new(),
             data: BytesMut::new(),
             has_any: false,
         }
@@ -63,7 +67,7 @@ impl SseParser {
 
     /// Bytes of the event that is arriving.
     pub(super) fn bytes(&self) -> usize {
-        self.lines.bytes.len() + self.data.len()
+        self.lines.bytes.len() + self.first.len() + self.data.len()
     }
 
     /// The next complete event, if there is one.
@@ -81,7 +85,8 @@ impl SseParser {
 
     fn finish(&mut self) -> SseEvent {
         let mut event = std::mem::take(&mut self.event);
-        let data = std::mem::take(&mut self.data).freeze();
+        let (first, all) = (std::mem::take(&mut self.first), std::mem::take(&mut self.data));
+        let data = if all.is_empty() { first } else { all.freeze() };
         if !event.is_too_long {
             event.data = data;
         }
@@ -91,7 +96,7 @@ impl SseParser {
     fn skip(&mut self) {
         self.has_any = true;
         self.event.is_too_long = true;
-        self.data.clear();
+        (self.first, self.data) = Default::default();
     }
 
     fn field(&mut self, line: &Bytes) {
@@ -100,14 +105,15 @@ impl SseParser {
         let value = line.get(at + 1..).unwrap_or_default();
         let value = value.strip_prefix(b" ").unwrap_or(value);
         match name.strip_prefix("\u{feff}".as_bytes()).unwrap_or(name) {
-            b"data" if self.data.len() + value.len() > self.bytes_max => self.skip(),
+            b"data" if self.first.len() + self.data.len() + value.len() > self.bytes_max => self.skip(),
             b"data" if self.event.is_too_long => {}
+            b"data" if self.first.is_empty() && self.data.is_empty() => {
+                (self.has_any, self.first) = (true, line.slice_ref(value));
+            }
             b"data" => {
-                self.has_any = true;
-                if !self.data.is_empty() {
-                    self.data.extend_from_slice(b" ");
+                for part in [&std::mem::take(&mut self.first), b" ".as_slice(), value] {
+                    self.data.extend_from_slice(part);
                 }
-                self.data.extend_from_slice(value);
             }
             b"event" if value != b"message" && !value.is_empty() => {
                 self.event.other_type = Some(String::from_utf8_lossy(value).into_owned());
