@@ -94,7 +94,7 @@ pub struct ReplicaInner {
     pub(crate) store: Store,
     pub(crate) identity: IdentityKeeper,
     pub(crate) view: watch::Receiver<Arc<View>>,
-    /// Sends signed requests to other nodes.
+    /// Sends requests to other nodes.
     pub client: PeerClient,
     pub(crate) book: AddressBook,
     pub(crate) fatal: SetOnce<Fatal>,

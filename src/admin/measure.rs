@@ -50,9 +50,9 @@ impl NodeState {
         }
         let refused = replica.turned_away;
         let reasons = [
-            ("unsigned", refused.unauthenticated),
-            ("wrong_signature", refused.unproven),
-            ("nonces_full", refused.nonces_full),
+            ("no_handshake", refused.unauthenticated),
+            ("handshake_failed", refused.unproven),
+            ("misdirected", refused.misdirected),
         ];
         metrics.set_all(Metric::PeerRefused, reasons.map(|(reason, count)| (reason.to_owned(), count)));
         metrics.set_all(Metric::BuildInfo, [(env!("CARGO_PKG_VERSION").to_owned(), 1)]);

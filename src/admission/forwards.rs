@@ -1,6 +1,6 @@
 //! Limits on the requests that this node forwards to other nodes for one client.
 //!
-//! Each takes a connection and a nonce of the other node, which all clients share. A client can replay a
+//! Each takes a connection to the other node, and all clients share these. A client can replay a
 //! valid `requestState`, so the limits hold for every address, also for loopback.
 
 use std::sync::atomic::{AtomicU64, Ordering};

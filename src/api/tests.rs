@@ -107,7 +107,7 @@ const STATUS: &str = r#"{
   "peer_port": {
     "unauthenticated": 0,
     "unproven": 0,
-    "nonces_full": 0
+    "misdirected": 0
   }
 }"#;
 

@@ -129,7 +129,7 @@ fn a_client_port_that_others_reach_is_refused_unless_accepted() {
         assert!(config(1, &[(key, address), ("connections.insecure", "true")], "").is_ok());
     }
     assert!(config(1, &[("http.listen", "[::ffff:127.0.0.1]:80")], "").is_ok());
-    assert!(config(1, &[("peer.listen", "0.0.0.0:9200")], "").is_ok(), "peers sign their requests");
+    assert!(config(1, &[("peer.listen", "0.0.0.0:9200")], "").is_ok(), "peers authenticate with TLS");
 }
 
 #[test]

@@ -43,7 +43,7 @@ section! {
 
     /// Address on which the node listens for other nodes. "auto" is the address that they use to reach it:
     /// `advertise`, or its entry in cluster.nodes (for a host name: all addresses of this machine). Without
-    /// either, it is 127.0.0.1 with the port from port_base. "off" is not possible. All requests are signed.
+    /// either, it is 127.0.0.1 with the port from port_base. "off" is not possible. The port uses TLS 1.3.
     listen: Listen = "auto", Kind::Listen;
     /// Address that the other nodes use to reach this one. "auto" is its entry in cluster.nodes, or else the
     /// address on which it listens.

@@ -1,8 +1,7 @@
 //! The clock of this crate: the only file that reads one.
 //!
 //! Wall time is read once and then follows the monotonic clock, so changing the machine's clock has no effect
-//! here. Callers must not compare it with another node's clock more precisely than the check of signatures
-//! does.
+//! here. Callers must not compare it with another node's clock.
 
 use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 
@@ -20,18 +19,6 @@ impl PeerClock {
     pub fn start() -> Self {
         let unix_at_start = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
         Self { unix_at_start, start: Instant::now() }
-    }
-
-    /// A clock with a fixed error: a test double for a machine whose clock was never set.
-    #[must_use]
-    pub fn start_off_by(off_ms: i64) -> Self {
-        let clock = Self::start();
-        let shift = Duration::from_millis(off_ms.unsigned_abs());
-        let unix_at_start = match off_ms {
-            0.. => clock.unix_at_start.saturating_add(shift),
-            _ => clock.unix_at_start.saturating_sub(shift),
-        };
-        Self { unix_at_start, ..clock }
     }
 
     /// Milliseconds since 1970, as of the start plus the time passed since.

@@ -23,14 +23,14 @@ pub enum PeerError {
         /// Why.
         problem: String,
     },
-    /// The response does not prove to be from a peer, so it is ignored.
-    #[error("the process at {address} does not have this cluster's secret; it responded ({code}): {message}")]
+    /// The process at the address failed the TLS handshake: nothing was sent.
+    #[error("the process at {address} does not have this cluster's secret ({code}): {message}")]
     Unproven {
         /// Its address.
         address: String,
-        /// Code of the refusal.
+        /// `other_cluster`, `wrong_secret` or `not_a_peer`.
         code: String,
-        /// Its response.
+        /// The reason, for people.
         message: String,
     },
     /// The other side refused.
@@ -52,6 +52,12 @@ impl PeerError {
             _ => None,
         }
     }
+}
+
+/// The error of a request that was not sent to `address`.
+#[must_use]
+pub fn unreachable(address: &str, problem: String) -> PeerError {
+    PeerError::Unreachable { address: address.to_owned(), problem }
 }
 
 /// The response of a node that does not carry out a request.

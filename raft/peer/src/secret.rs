@@ -9,7 +9,7 @@ use std::fmt;
 use std::fs;
 use std::path::{Path, PathBuf};
 
-use data_encoding::{HEXLOWER, HEXLOWER_PERMISSIVE};
+use data_encoding::HEXLOWER;
 use ring::{digest, hmac};
 
 use crate::private_file::create_private_file;
@@ -63,18 +63,13 @@ impl ClusterSecret {
         &self.cluster_id
     }
 
-    /// A key for another `purpose` than signing peer requests; equal on every node of the cluster
-    /// (HMAC-SHA256).
+    /// A key for one `purpose`; equal on every node of the cluster (HMAC-SHA256).
     #[must_use]
     pub fn derive(&self, purpose: &str) -> [u8; 32] {
         let tag = hmac::sign(&self.key, format!("derive {purpose}").as_bytes());
         let mut derived = [0; 32];
         derived.copy_from_slice(tag.as_ref());
         derived
-    }
-
-    pub(crate) fn key(&self) -> &hmac::Key {
-        &self.key
     }
 
     fn read(path: &Path) -> Result<Self, SecretError> {
@@ -103,10 +98,9 @@ impl ClusterSecret {
         if text.len() < SECRET_BYTES_MIN {
             return None;
         }
-        let is_id = |id: &str| id.len() == 16 && id.bytes().all(|b| b.is_ascii_hexdigit());
         let is_key = |key: &str| key.len() == 64 && key.bytes().all(|b| b.is_ascii_hexdigit());
         let cluster_id = match text.split_once(':') {
-            Some((id, key)) if is_id(id) && is_key(key) => id.to_owned(),
+            Some((id, key)) if is_cluster_id(id) && is_key(key) => id.to_owned(),
             _ => {
                 let own = digest::digest(&digest::SHA256, format!("erlmcp cluster id {text}").as_bytes());
                 HEXLOWER.encode(&own.as_ref()[..8])
@@ -122,17 +116,17 @@ impl fmt::Debug for ClusterSecret {
     }
 }
 
+/// Whether `text` has the form of a cluster id.
+pub(crate) fn is_cluster_id(text: &str) -> bool {
+    text.len() == 16 && text.bytes().all(|b| b.is_ascii_hexdigit())
+}
+
 fn problem(path: &Path, problem: String) -> SecretError {
     SecretError { path: path.to_owned(), problem }
 }
 
 fn too_short() -> String {
     format!("must hold at least {SECRET_BYTES_MIN} bytes")
-}
-
-/// Bytes from hexadecimal digits, lower or upper case.
-pub(crate) fn unhex(text: &str) -> Option<Vec<u8>> {
-    HEXLOWER_PERMISSIVE.decode(text.as_bytes()).ok()
 }
 
 #[cfg(test)]

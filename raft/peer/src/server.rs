@@ -1,8 +1,8 @@
-//! The peer port: an HTTP/1.1 listener of its own that serves signed requests only.
+//! The peer port: a listener of its own that serves only nodes with the cluster's key, over TLS.
 //!
-//! Checks in this order: the few short-lived slots for unauthenticated connections, the size limit of the
-//! route, the signature, and only then the body. Authenticated peers have many slots. Routes are mounted by
-//! other modules. This file is independent of Raft and is the only one of the crate that uses axum.
+//! Checks in this order: the few short-lived slots for unauthenticated connections, the handshake, the size
+//! limit of the route, the receiver, and only then the body. Authenticated peers have many slots. Routes are
+//! mounted by other modules. This file is independent of Raft, and no other file of the crate uses axum.
 
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -21,18 +21,22 @@ use http::header::CONTENT_TYPE;
 use hyper_util::rt::{TokioIo, TokioTimer};
 use hyper_util::service::TowerToHyperService;
 use serde::de::DeserializeOwned;
+use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::{TcpListener, TcpStream};
-use tokio::sync::{Semaphore, SemaphorePermit};
+use tokio::sync::Semaphore;
 use tokio::task::JoinSet;
+use tokio_rustls::server::TlsStream;
 use tokio_util::sync::CancellationToken;
 
 use crate::auth::PeerAuth;
 use crate::error::PeerRefusal;
 use crate::node_tag::NodeTag;
-use crate::unauthenticated::{NewConnection, Unauthenticated};
+use crate::stranger::{Stranger, StrangerLog};
+use crate::tls::Protocol;
+use crate::unauthenticated::Unauthenticated;
 
-/// Connections at the same time: five channels with 8 connections from each of 63 peers, and room to refuse
-/// unauthenticated ones.
+/// Authenticated connections at the same time: five channels with 8 connections from each of 63 peers, and
+/// room for bursts.
 const CONNECTIONS_MAX: usize = 4_096;
 
 /// Time within which a connection must send its next headers. Longer than clients keep an idle connection, so
@@ -42,7 +46,7 @@ const HEADER_TIME: Duration = Duration::from_secs(90);
 /// Time limit for a body.
 const BODY_TIME: Duration = Duration::from_secs(30);
 
-/// Headers of a request: ours have seven of some 100 bytes.
+/// Headers of a request: ours have four short ones.
 const HEADER_BYTES_MAX: usize = 16 * 1024;
 
 /// Time for open requests to finish when the port closes.
@@ -51,7 +55,12 @@ const CLOSE_TIME: Duration = Duration::from_secs(2);
 /// Backoff after `accept` failed, for example for lack of file descriptors.
 const ACCEPT_BACKOFF: Duration = Duration::from_millis(50);
 
-/// A signed request with its body. Mounted routers find it as an `Extension`.
+/// The whole response to a request without TLS.
+const PLAIN_HTTP_RESPONSE: &str = "HTTP/1.1 400 Bad Request\r\ncontent-type: text/plain\r\n\
+    connection: close\r\n\r\n\
+    This is the peer port of an erlmcp node, and it accepts only TLS from other nodes of its cluster.\n";
+
+/// A peer's request with its body. Mounted routers find it as an `Extension`.
 #[derive(Debug, Clone)]
 pub struct PeerRequest {
     /// Node that sent it.
@@ -120,18 +129,52 @@ struct Port {
     auth: PeerAuth,
     limits: Vec<(String, usize)>,
     unauthenticated: Unauthenticated,
+    strangers: StrangerLog,
     slots: Semaphore,
 }
 
 impl Port {
-    /// Waits until the connection of `connection` is authenticated, and takes a slot for peers; `None`: close
-    /// it.
-    async fn slot(&self, connection: &NewConnection) -> Option<SemaphorePermit<'_>> {
-        if connection.proven().await {
-            return self.slots.try_acquire().ok();
+    /// The handshake, in a slot for unauthenticated connections. `None`: the connection is closed.
+    async fn authenticate(
+        &self,
+        stream: TcpStream,
+        from: SocketAddr,
+    ) -> Option<(TlsStream<TcpStream>, Protocol)> {
+        let connection = self.unauthenticated.admit();
+        tokio::select! {
+            biased;
+            accepted = self.handshake(stream, from) => accepted,
+            () = connection.expired() => {
+                self.auth.turned_away.lock().unauthenticated += 1;
+                None
+            }
         }
-        self.auth.turned_away.lock().unauthenticated += 1;
+    }
+
+    async fn handshake(
+        &self,
+        stream: TcpStream,
+        from: SocketAddr,
+    ) -> Option<(TlsStream<TcpStream>, Protocol)> {
+        let mut first = [0];
+        stream.peek(&mut first).await.ok()?;
+        // An HTTP method begins with a letter, and a TLS record never does.
+        if first[0].is_ascii_uppercase() {
+            self.refuse(&Stranger::PlainHttp, from);
+            let _ = explain_tls(stream).await;
+            return None;
+        }
+        let stranger = match self.auth.accept(stream).await {
+            Ok(accepted) => return Some(accepted),
+            Err(stranger) => stranger?,
+        };
+        self.refuse(&stranger, from);
         None
+    }
+
+    fn refuse(&self, stranger: &Stranger, from: SocketAddr) {
+        self.strangers.note(stranger, from, self.auth.clock.uptime_ms());
+        self.auth.turned_away.lock().unproven += 1;
     }
 
     fn body_bytes_max(&self, path: &str) -> usize {
@@ -140,28 +183,16 @@ impl Port {
     }
 }
 
-async fn pass(State(port): State<Arc<Port>>, request: Request, next: Next) -> Response {
-    let request_headers = request.headers().clone();
-    let response = respond(&port, request, next).await.into_response();
-    let (mut head, body) = response.into_parts();
-    // A body in memory is signed as a whole; of a stream, only the head.
-    let (body, whole) = match http_body::Body::size_hint(&body).exact() {
-        Some(_) => match to_bytes(body, usize::MAX).await {
-            Ok(whole) => (Body::from(whole.clone()), Some(whole)),
-            Err(error) => {
-                tracing::warn!(%error, "the connection to another node closed before the response was sent");
-                return StatusCode::INTERNAL_SERVER_ERROR.into_response();
-            }
-        },
-        None => (body, None),
-    };
-    head.headers.extend(port.auth.sign_response(&request_headers, head.status, whole.as_deref()));
-    Response::from_parts(head, body)
+/// Responds to plain HTTP. The request is discarded afterwards: closing with unread bytes would reset the
+/// connection, and the client might lose the response.
+async fn explain_tls(mut stream: TcpStream) -> std::io::Result<u64> {
+    stream.write_all(PLAIN_HTTP_RESPONSE.as_bytes()).await?;
+    stream.shutdown().await?;
+    tokio::io::copy(&mut stream.take(HEADER_BYTES_MAX as u64), &mut tokio::io::sink()).await
 }
 
-async fn respond(port: &Port, request: Request, next: Next) -> Result<Response, PeerRefusal> {
+async fn pass(State(port): State<Arc<Port>>, request: Request, next: Next) -> Result<Response, PeerRefusal> {
     let (mut head, body) = request.into_parts();
-    let path = head.uri.path_and_query().map_or("/", |path| path.as_str());
     let max = port.body_bytes_max(head.uri.path());
     let too_large = || {
         let message = format!("a body of known length of at most {max} bytes is expected here");
@@ -171,16 +202,12 @@ async fn respond(port: &Port, request: Request, next: Next) -> Result<Response, 
     if http_body::Body::size_hint(&body).exact().is_none_or(|length| length > max as u64) {
         return Err(too_large());
     }
-    let proven = port.auth.verify(head.method.as_str(), path, &head.headers)?;
-    if let Some(connection) = head.extensions.get::<Arc<NewConnection>>() {
-        connection.prove();
-    }
+    let from = port.auth.check_parties(&head.headers)?;
     let Ok(Ok(body)) = tokio::time::timeout(BODY_TIME, to_bytes(body, max)).await else {
         return Err(too_large());
     };
-    proven.check_body(&body)?;
-    port.auth.links.note_request(proven.from.id, port.auth.clock.uptime_ms());
-    head.extensions.insert(PeerRequest { from: proven.from, body: body.clone() });
+    port.auth.links.note_request(from.id, port.auth.clock.uptime_ms());
+    head.extensions.insert(PeerRequest { from, body: body.clone() });
     Ok(next.run(Request::from_parts(head, Body::from(body))).await)
 }
 
@@ -210,6 +237,7 @@ impl PeerServer {
             auth,
             limits: routes.limits,
             unauthenticated: Unauthenticated::default(),
+            strangers: StrangerLog::default(),
             slots,
         });
         let missing = PeerRefusal::new(StatusCode::NOT_FOUND, "no_route", "this node does not know the path");
@@ -242,8 +270,8 @@ async fn accept(listener: TcpListener, router: Router, closing: CancellationToke
             accepted = listener.accept() => accepted,
         };
         match accepted {
-            Ok((stream, _)) => {
-                connections.spawn(converse(stream, router.clone(), closing.clone(), port.clone()));
+            Ok((stream, from)) => {
+                connections.spawn(converse(stream, from, router.clone(), closing.clone(), port.clone()));
             }
             Err(error) => {
                 tracing::warn!(%error, "cannot accept connections on the peer port");
@@ -257,31 +285,38 @@ async fn accept(listener: TcpListener, router: Router, closing: CancellationToke
     connections.shutdown().await;
 }
 
-async fn converse(stream: TcpStream, router: Router, closing: CancellationToken, port: Arc<Port>) {
+async fn converse(
+    stream: TcpStream,
+    from: SocketAddr,
+    router: Router,
+    closing: CancellationToken,
+    port: Arc<Port>,
+) {
     let _ = stream.set_nodelay(true);
-    let connection = Arc::new(port.unauthenticated.admit());
-    let service = TowerToHyperService::new(router.layer(Extension(connection.clone())));
+    let authenticated = closing.run_until_cancelled(port.authenticate(stream, from)).await;
+    let Some((stream, protocol)) = authenticated.flatten() else { return };
+    let Ok(_slot) = port.slots.try_acquire() else { return };
+    match protocol {
+        Protocol::Http1 => serve_http1(stream, router, &closing).await,
+        Protocol::Http2 => drop(stream),
+    }
+}
+
+async fn serve_http1(stream: TlsStream<TcpStream>, router: Router, closing: &CancellationToken) {
+    let service = TowerToHyperService::new(router);
     let exchanges = hyper::server::conn::http1::Builder::new()
         .timer(TokioTimer::new())
         .header_read_timeout(HEADER_TIME)
         .max_buf_size(HEADER_BYTES_MAX)
         .serve_connection(TokioIo::new(stream), service);
     let mut exchanges = std::pin::pin!(exchanges);
-    let mut permit = None;
-    let ended: Result<(), hyper::Error> = loop {
-        tokio::select! {
-            ended = exchanges.as_mut() => break ended,
-            slot = port.slot(&connection), if permit.is_none() => match slot {
-                Some(slot) => permit = Some(slot),
-                None => return,
-            },
-            () = closing.cancelled() => {
-                exchanges.as_mut().graceful_shutdown();
-                break exchanges.await;
-            }
+    let ended = tokio::select! {
+        ended = exchanges.as_mut() => ended,
+        () = closing.cancelled() => {
+            exchanges.as_mut().graceful_shutdown();
+            exchanges.await
         }
     };
-    drop(permit);
     if let Err(error) = ended {
         tracing::debug!(%error, "a peer connection ended");
     }

@@ -1,8 +1,8 @@
 //! Connections to the peer port that are not authenticated yet.
 //!
-//! They are few and short: a connection without a signed request is closed soon, and the oldest is closed if
-//! a new one needs its slot. A peer signs its first request, so a crowd of other connections cannot keep it
-//! out.
+//! They are few and short: a connection that does not finish its TLS handshake is closed soon, and the oldest
+//! is closed if a new one needs its slot. A peer needs its slot only for the handshake, so a crowd of silent
+//! connections cannot keep it out.
 
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -14,69 +14,45 @@ use tokio::sync::Notify;
 /// Most unauthenticated connections at the same time.
 const UNAUTHENTICATED_MAX: usize = 256;
 
-/// Time until the first request that is signed.
+/// Time limit for the handshake.
 const AUTH_TIME: Duration = Duration::from_secs(5);
 
 /// The unauthenticated connections of one port.
 #[derive(Clone, Debug, Default)]
-pub(crate) struct Unauthenticated(Arc<Mutex<VecDeque<Arc<Signals>>>>);
-
-/// State of a connection.
-#[derive(Debug, Default)]
-struct Signals {
-    news: Notify,
-    leave: Notify,
-}
+pub(crate) struct Unauthenticated(Arc<Mutex<VecDeque<Arc<Notify>>>>);
 
 /// One connection. Dropping it frees its slot, if it still has one.
 #[derive(Debug)]
 pub(crate) struct NewConnection {
-    signals: Arc<Signals>,
+    evicted: Arc<Notify>,
     unauthenticated: Unauthenticated,
 }
 
 impl NewConnection {
-    /// Marks the connection as authenticated.
-    pub(crate) fn prove(&self) {
-        self.signals.news.notify_one();
-    }
-
-    /// Waits until the connection is authenticated, which frees the slot. False if the time is up or another
-    /// connection took the slot.
-    pub(crate) async fn proven(&self) -> bool {
-        let is_proven = tokio::select! {
-            biased;
-            () = self.signals.news.notified() => true,
-            () = self.signals.leave.notified() => false,
-            () = tokio::time::sleep(AUTH_TIME) => false,
-        };
-        self.unauthenticated.forget(&self.signals);
-        is_proven
+    /// Resolves when the connection must be closed: the time is up, or another connection took the slot.
+    pub(crate) async fn expired(&self) {
+        let _ = tokio::time::timeout(AUTH_TIME, self.evicted.notified()).await;
     }
 }
 
 impl Drop for NewConnection {
     fn drop(&mut self) {
-        self.unauthenticated.forget(&self.signals);
+        self.unauthenticated.0.lock().retain(|other| !Arc::ptr_eq(other, &self.evicted));
     }
 }
 
 impl Unauthenticated {
     /// Takes a slot for a new connection, if necessary that of the oldest.
     pub(crate) fn admit(&self) -> NewConnection {
-        let signals = Arc::new(Signals::default());
+        let evicted = Arc::new(Notify::new());
         let mut all = self.0.lock();
         if all.len() >= UNAUTHENTICATED_MAX
             && let Some(oldest) = all.pop_front()
         {
-            oldest.leave.notify_one();
+            oldest.notify_one();
         }
-        all.push_back(signals.clone());
-        NewConnection { signals, unauthenticated: self.clone() }
-    }
-
-    fn forget(&self, signals: &Arc<Signals>) {
-        self.0.lock().retain(|other| !Arc::ptr_eq(other, signals));
+        all.push_back(evicted.clone());
+        NewConnection { evicted, unauthenticated: self.clone() }
     }
 }
 
@@ -90,17 +66,16 @@ mod tests {
     async fn the_oldest_unauthenticated_connection_is_closed_for_a_new_one() {
         let unauthenticated = Unauthenticated::default();
         let all: Vec<NewConnection> = (0..UNAUTHENTICATED_MAX).map(|_| unauthenticated.admit()).collect();
-        let mut oldest = std::pin::pin!(all[0].proven());
-        let mut second = std::pin::pin!(all[1].proven());
+        let mut oldest = std::pin::pin!(all[0].expired());
+        let mut second = std::pin::pin!(all[1].expired());
         assert!(poll!(oldest.as_mut()).is_pending() && poll!(second.as_mut()).is_pending());
         let newcomer = unauthenticated.admit();
-        assert!(!oldest.await);
+        assert!(poll!(oldest).is_ready());
         assert!(poll!(second.as_mut()).is_pending());
-        newcomer.prove();
-        assert!(newcomer.proven().await);
+        drop(newcomer);
         assert_eq!(unauthenticated.0.lock().len(), UNAUTHENTICATED_MAX - 1);
         let begin = tokio::time::Instant::now();
-        assert!(!second.await, "it never proved anything");
+        second.await;
         assert!(begin.elapsed() <= AUTH_TIME);
     }
 

@@ -2,6 +2,7 @@
 #![allow(clippy::unwrap_used, reason = "a helper that fails has failed its test")]
 
 use std::net::TcpListener;
+use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -11,8 +12,10 @@ use erlmcp_peer::{
     PeerRequest, PeerRoutes, PeerServer, Target, to_body,
 };
 use http::StatusCode;
+use parking_lot::Mutex;
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::TcpStream;
+use tokio::net::tcp::{OwnedReadHalf, OwnedWriteHalf};
 
 const TIME: Duration = Duration::from_secs(60);
 const SECRET: &str = "0123456789abcdef:0123456789abcdef0123456789abcdef0123456789abcdef0123456789abcdef";
@@ -54,29 +57,43 @@ async fn post(
 fn code(outcome: Result<Bytes, PeerError>) -> String {
     match outcome {
         Err(PeerError::Refused { refusal, .. }) => refusal.code,
-        // The receiver cannot sign for one who holds another secret.
         Err(PeerError::Unproven { code, .. }) => format!("unproven {code}"),
         other => panic!("not refused: {other:?}"),
     }
 }
 
-/// Sends bytes and reads until the other side closes or pauses after a response.
-async fn raw(target: &Target, request: &str) -> String {
+/// Sends bytes without TLS and reads until the other side closes.
+async fn raw(target: &Target, request: &[u8]) -> String {
     let mut stream = TcpStream::connect(&target.address).await.unwrap();
-    stream.write_all(request.as_bytes()).await.unwrap();
-    let mut response = vec![0; 4096];
-    let read = tokio::time::timeout(TIME, stream.read(&mut response)).await.unwrap().unwrap();
-    String::from_utf8_lossy(&response[..read]).into_owned()
+    let mut response = Vec::new();
+    // The port may reset the connection.
+    let _ = stream.write_all(request).await;
+    let _ = tokio::time::timeout(TIME, stream.read_to_end(&mut response)).await.unwrap();
+    String::from_utf8_lossy(&response).into_owned()
 }
 
-/// The head of a signed request to `/echo`, for a body of two bytes.
-fn signed(body: &str) -> String {
-    let headers = auth(1, SECRET).sign("POST", "/echo", body.as_bytes(), Some(tag(2)), 0);
-    let mut head = "POST /echo HTTP/1.1\r\nhost: x\r\ncontent-length: 2\r\n".to_owned();
-    for (name, value) in &headers {
-        head.push_str(&format!("{name}: {}\r\n", value.to_str().unwrap()));
+/// The bytes of one direction of a connection.
+type Capture = Arc<Mutex<Vec<u8>>>;
+
+/// A proxy for one connection to `target`, and what it has passed on to the server and to the client.
+async fn recording_proxy(target: &Target) -> (Target, [Capture; 2]) {
+    async fn record(mut from: OwnedReadHalf, mut to: OwnedWriteHalf, capture: Capture) {
+        let mut bytes = [0; 4096];
+        while let Ok(read @ 1..) = from.read(&mut bytes).await {
+            capture.lock().extend(&bytes[..read]);
+            let _ = to.write_all(&bytes[..read]).await;
+        }
     }
-    head + "\r\n"
+    let proxy = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
+    let between = Target { address: proxy.local_addr().unwrap().to_string(), node: target.node };
+    let captures = <[Capture; 2]>::default();
+    let ([sent, received], address) = (captures.clone(), target.address.clone());
+    tokio::spawn(async move {
+        let near = proxy.accept().await.unwrap().0.into_split();
+        let far = TcpStream::connect(address).await.unwrap().into_split();
+        tokio::join!(record(near.0, far.1, sent), record(far.0, near.1, received));
+    });
+    (between, captures)
 }
 
 #[tokio::test]
@@ -90,23 +107,21 @@ async fn a_peer_is_served_and_named_and_mounted_routes_are_too() {
 }
 
 #[tokio::test]
-async fn a_body_over_the_limit_of_its_route_is_refused_before_the_sender_is_known() {
+async fn a_body_over_the_limit_of_its_route_is_refused() {
     let (server, target) = serve();
     let client = PeerClient::new(auth(1, SECRET));
     assert_eq!(code(post(&client, &target, "/echo", b"0123456789+").await), "too_large");
-    let outsider = "POST /echo HTTP/1.1\r\nhost: x\r\ncontent-length: 11\r\n\r\n";
-    assert!(raw(&target, outsider).await.starts_with("HTTP/1.1 413"));
-    let endless = "POST /echo HTTP/1.1\r\nhost: x\r\ntransfer-encoding: chunked\r\n\r\n";
-    assert!(raw(&target, endless).await.starts_with("HTTP/1.1 413"));
     server.stop().await;
 }
 
 #[tokio::test]
-async fn an_unauthenticated_request_is_refused_before_its_body_is_read() {
+async fn plain_http_gets_one_sentence_and_is_not_served() {
     let (server, target) = serve();
-    // The body never comes, and yet there is a response.
-    let response = raw(&target, "POST /echo HTTP/1.1\r\nhost: x\r\ncontent-length: 10\r\n\r\n").await;
-    assert!(response.starts_with("HTTP/1.1 401") && response.contains("unsigned"), "{response}");
+    let request = format!("POST /echo HTTP/1.1\r\nerlmcp-from: {}\r\nerlmcp-to: -\r\n\r\n", tag(1));
+    let response = raw(&target, request.as_bytes()).await;
+    let (head, body) = response.split_once("\r\n\r\n").unwrap();
+    assert!(head.starts_with("HTTP/1.1 400"), "{response}");
+    assert!(body.contains("accepts only TLS") && body.lines().count() == 1, "{response}");
     server.stop().await;
 }
 
@@ -124,7 +139,7 @@ async fn another_cluster_another_secret_and_another_node_are_different_errors() 
 }
 
 /// Responds to every request with `response`, whoever sends it.
-async fn outsider(response: String) -> Target {
+async fn outsider(response: Vec<u8>) -> Target {
     let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
     let address = listener.local_addr().unwrap().to_string();
     tokio::spawn(async move {
@@ -132,7 +147,7 @@ async fn outsider(response: String) -> Target {
             let (mut stream, _) = listener.accept().await.unwrap();
             let mut head = [0; 4096];
             assert!(stream.read(&mut head).await.unwrap() > 0);
-            stream.write_all(response.as_bytes()).await.unwrap();
+            stream.write_all(&response).await.unwrap();
         }
     });
     Target { address, node: Some(tag(2)) }
@@ -144,90 +159,65 @@ async fn responses_from_another_process_on_a_dead_peers_port_are_ignored() {
     for (status, body) in [("200 OK", r#""Success""#), ("410 Gone", r#"{"error":"removed","message":"go"}"#)]
     {
         let length = body.len();
-        let target = outsider(format!("HTTP/1.1 {status}\r\ncontent-length: {length}\r\n\r\n{body}")).await;
+        let response = format!("HTTP/1.1 {status}\r\ncontent-length: {length}\r\n\r\n{body}");
+        let target = outsider(response.into()).await;
         for node in [target.node, None] {
             let error = post(&client, &Target { node, ..target.clone() }, "/echo", b"").await.unwrap_err();
-            assert!(matches!(error, PeerError::Unproven { .. }), "{error}");
             assert!(error.code().is_none(), "an unauthenticated response decides nothing: {error}");
+            assert_eq!(code(Err(error)), "unproven not_a_peer");
         }
     }
 }
 
 #[tokio::test]
-async fn a_response_recorded_from_a_peer_is_no_response_to_the_next_request() {
+async fn a_capture_of_the_port_shows_no_path_header_or_body() {
     let (server, target) = serve();
-    let recorded = raw(&target, &format!("{}hi", signed("hi"))).await;
-    assert!(recorded.contains("erlmcp-signature"), "{recorded}");
+    let (between, captures) = recording_proxy(&target).await;
+    let response = post(&PeerClient::new(auth(1, SECRET)), &between, "/relay/tool-name", b"argument").await;
+    assert_eq!(response.unwrap(), "ARGUMENT from 1");
+    let captured = captures.map(|capture| String::from_utf8_lossy(&capture.lock()).into_owned()).concat();
+    assert!(captured.contains("0123456789abcdef.peer"), "the server name is not encrypted");
+    for text in ["/relay", "tool-name", "argument", "ARGUMENT", "erlmcp-from", "HTTP/1.1"] {
+        assert!(!captured.contains(text), "{text}");
+    }
     server.stop().await;
+}
+
+#[tokio::test]
+async fn a_recorded_connection_cannot_be_replayed_to_either_side() {
+    let served = Arc::new(Mutex::new(0));
+    let count = |served: Arc<Mutex<u32>>, _| async move {
+        *served.lock() += 1;
+        Ok(Bytes::new())
+    };
+    let routes = PeerRoutes::default().post("/count", 0, &served, count);
+    let listener = TcpListener::bind("127.0.0.1:0").unwrap();
+    let server = PeerServer::start(listener, auth(2, SECRET), routes).unwrap();
+    let target = Target { address: server.address().to_string(), node: Some(tag(2)) };
     let client = PeerClient::new(auth(1, SECRET));
-    let error = post(&client, &outsider(recorded).await, "/echo", b"hi").await.unwrap_err();
-    assert!(matches!(error, PeerError::Unproven { .. }), "{error}");
-}
+    let (between, captures) = recording_proxy(&target).await;
+    post(&client, &between, "/count", b"").await.unwrap();
+    let [sent, received] = captures.map(|capture| capture.lock().clone());
 
-#[tokio::test]
-async fn a_response_with_an_altered_body_is_ignored() {
-    let (server, target) = serve();
-    let proxy = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
-    let between = Target { address: proxy.local_addr().unwrap().to_string(), ..target.clone() };
-    tokio::spawn(async move {
-        let (mut client, _) = proxy.accept().await.unwrap();
-        let mut peer = TcpStream::connect(&target.address).await.unwrap();
-        let mut bytes = vec![0; 4096];
-        let read = client.read(&mut bytes).await.unwrap();
-        peer.write_all(&bytes[..read]).await.unwrap();
-        let read = peer.read(&mut bytes).await.unwrap();
-        let altered = String::from_utf8_lossy(&bytes[..read]).replace("[1,2]", "[9,2]");
-        client.write_all(altered.as_bytes()).await.unwrap();
-    });
-    let error = post(&PeerClient::new(auth(1, SECRET)), &between, "/echo", b"hi").await.unwrap_err();
-    assert!(matches!(error, PeerError::Lost { .. }), "{error}");
-    server.stop().await;
-}
-
-#[tokio::test]
-async fn a_request_sent_twice_on_the_wire_is_answered_once() {
-    let (server, target) = serve();
-    let request = format!("{}hi", signed("hi"));
-    assert!(raw(&target, &request).await.starts_with("HTTP/1.1 200"));
-    let again = raw(&target, &request).await;
-    assert!(again.starts_with("HTTP/1.1 401") && again.contains("replayed"), "{again}");
-    server.stop().await;
-}
-
-#[tokio::test]
-async fn a_body_altered_on_the_way_is_refused() {
-    let (server, target) = serve();
-    let altered = raw(&target, &format!("{}ho", signed("hi"))).await;
-    assert!(altered.starts_with("HTTP/1.1 401") && altered.contains("tampered"), "{altered}");
-    server.stop().await;
-}
-
-#[tokio::test]
-async fn a_peer_whose_clock_is_an_hour_off_corrects_itself() {
-    let (server, target) = serve();
-    for off_ms in [3_600_000, -3_600_000] {
-        let clock = PeerClock::start_off_by(off_ms);
-        let auth = PeerAuth::new(ClusterSecret::from_text(SECRET).unwrap(), tag(1), clock);
-        let client = PeerClient::new(auth);
-        for _ in 0..2 {
-            assert_eq!(post(&client, &target, "/echo", b"").await.unwrap(), "[1,0]");
-        }
-    }
+    // The first record is the client's hello; the rest follows the server's response, as it did before.
+    let (hello, rest) = sent.split_at(5 + usize::from(u16::from_be_bytes([sent[3], sent[4]])));
+    let mut stream = TcpStream::connect(&target.address).await.unwrap();
+    stream.write_all(hello).await.unwrap();
+    stream.read_u8().await.unwrap();
+    stream.write_all(rest).await.unwrap();
+    let _ = tokio::time::timeout(TIME, stream.read_to_end(&mut Vec::new())).await.unwrap();
+    assert_eq!(*served.lock(), 1);
+    assert_eq!(code(post(&client, &outsider(received).await, "/count", b"").await), "unproven not_a_peer");
     server.stop().await;
 }
 
 #[tokio::test]
 async fn invalid_data_is_refused_and_the_port_stays_open() {
     let (server, target) = serve();
-    for junk in
-        ["\0\0\0\0\r\n\r\n", "GET / HTTP/9.9\r\n\r\n", "POST /echo HTTP/1.1\r\ncontent-length: x\r\n\r\n"]
-    {
+    for junk in [&b"\0\0\0\0\r\n\r\n"[..], b"\x16\x03\x01\x00\x04\x01\0\0\0", &[0x16; 64 * 1024]] {
         let response = raw(&target, junk).await;
-        assert!(response.is_empty() || response.starts_with("HTTP/1.1 4"), "{response}");
+        assert!(response.is_empty() || response.starts_with('\x15'), "not a TLS alert: {response:?}");
     }
-    let huge = format!("POST /echo HTTP/1.1\r\nx: {}\r\n\r\n", "y".repeat(64 * 1024));
-    let response = raw(&target, &huge).await;
-    assert!(response.is_empty() || response.starts_with("HTTP/1.1 431"), "{response}");
     let client = PeerClient::new(auth(1, SECRET));
     assert_eq!(post(&client, &target, "/echo", b"").await.unwrap(), "[1,0]");
     server.stop().await;

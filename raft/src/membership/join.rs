@@ -203,7 +203,7 @@ async fn attempt_at(core: &ReplicaInner, target: Target, body: &Bytes) -> JoinOu
     JoinOutcome::No(format!("the leader keeps changing ({HOPS_MAX} nodes asked)"))
 }
 
-/// Whether the other side reports that this node lacks the cluster's secret.
+/// Whether the other side is a node with another secret.
 fn is_unknown(error: &PeerError) -> bool {
     matches!(error, PeerError::Unproven { code, .. } if code == "other_cluster" || code == "wrong_secret")
 }

@@ -240,13 +240,3 @@ impl RaftNetworkV2<TypeConfig> for RaftPeer {
         self.call(RPCTypes::TransferLeader, TRANSFER, to_body(&req), option.soft_ttl()).await
     }
 }
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn heartbeats_and_votes_use_the_nonces_of_consensus() {
-        assert!([APPEND, VOTE, PRE_VOTE].iter().all(|path| path.starts_with(erlmcp_peer::CONSENSUS)));
-    }
-}

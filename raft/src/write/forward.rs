@@ -161,7 +161,9 @@ impl ReplicaInner {
             self.client.post(&leader.target(), PeerChannel::Control, FORWARD, body, FORWARD_TIME).await;
         response.map_err(|error| match error {
             PeerError::Refused { refusal, .. } => refusal,
-            PeerError::Unreachable { .. } => PeerRefusal::new(StatusCode::BAD_GATEWAY, "unreachable", error),
+            PeerError::Unreachable { .. } | PeerError::Unproven { .. } => {
+                PeerRefusal::new(StatusCode::BAD_GATEWAY, "unreachable", error)
+            }
             _ => PeerRefusal::new(StatusCode::GATEWAY_TIMEOUT, "maybe", error),
         })
     }

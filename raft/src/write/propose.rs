@@ -196,16 +196,12 @@ fn encode(command: &Command) -> Result<Bytes, ProposeError> {
 /// Whether to try again after the leader (or the supposed leader) did not write.
 fn told(error: PeerError, time: Duration) -> Result<(), ProposeError> {
     match &error {
-        // An unauthenticated process may have forwarded the command to a peer.
-        PeerError::Lost { .. } | PeerError::Unproven { .. } => Err(ProposeError::Unknown { waited: time }),
-        PeerError::Unreachable { .. } => Ok(()),
+        PeerError::Lost { .. } => Err(ProposeError::Unknown { waited: time }),
+        PeerError::Unreachable { .. } | PeerError::Unproven { .. } => Ok(()),
         PeerError::Refused { refusal, .. } => match refusal.code.as_str() {
             "maybe" => Err(ProposeError::Unknown { waited: time }),
-            // A node that has just started refuses what was signed before. A member of an older release
-            // passes nothing on.
-            "stale" | "not_leader" | "stopping" | "misdirected" | "busy" | "unreachable" | "no_route" => {
-                Ok(())
-            }
+            // A member of an older release passes nothing on.
+            "not_leader" | "stopping" | "misdirected" | "unreachable" | "no_route" => Ok(()),
             _ => Err(ProposeError::Peer(error)),
         },
     }
@@ -230,20 +226,15 @@ mod tests {
         let again = [
             PeerError::Unreachable { address: address.clone(), problem: problem.clone() },
             refused("not_leader"),
-            refused("stale"),
+            PeerError::Unproven { address: address.clone(), code: String::new(), message: String::new() },
             refused("stopping"),
             refused("misdirected"),
-            refused("busy"),
             refused("unreachable"),
         ];
         for error in again {
             assert!(told(error.clone(), NEWS_TIME).is_ok(), "{error}");
         }
-        let maybe = [
-            PeerError::Lost { address: address.clone(), problem },
-            PeerError::Unproven { address, code: "not_leader".to_owned(), message: String::new() },
-            refused("maybe"),
-        ];
+        let maybe = [PeerError::Lost { address, problem }, refused("maybe")];
         for error in maybe {
             let told = told(error.clone(), NEWS_TIME);
             assert!(matches!(told, Err(ProposeError::Unknown { .. })), "{error}");

@@ -258,7 +258,7 @@ async fn a_node_of_another_cluster_or_with_another_secret_is_refused_with_the_re
 
     cluster.secret = ClusterSecret::from_text("quite another secret of another cluster").unwrap();
     cluster.start(3).await;
-    let words = format!("this node belongs to cluster {}, not to", ours.cluster_id());
+    let words = format!("it belongs to cluster {}, not to", ours.cluster_id());
     assert_stranger(&cluster, 3, &words).await;
     cluster.kill(3).await;
     fs::remove_dir_all(cluster.node_dir(3)).unwrap();

@@ -189,7 +189,7 @@ metrics! {
         RaftApplied: State = "erlmcp_raft_applied";
         /// Committed log entries that the node has not applied yet
         RaftLag: State = "erlmcp_raft_lag";
-        /// Requests refused at the port for other nodes, by reason
+        /// Connections and requests refused at the port for other nodes, by reason
         PeerRefused: Counter by "reason" = "erlmcp_peer_requests_refused";
     }
     /// The store
