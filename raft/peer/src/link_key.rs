@@ -232,6 +232,24 @@ mod tests {
         [Arc::new(CertifiedKey::new(ours().key.cert.clone(), other.key.clone())), other]
     }
 
+    /// Agrees to raw public keys, and then presents none.
+    #[derive(Debug)]
+    struct NoKey;
+
+    impl ResolvesClientCert for NoKey {
+        fn resolve(&self, _: &[&[u8]], _: &[SignatureScheme]) -> Option<Arc<CertifiedKey>> {
+            None
+        }
+
+        fn only_raw_public_keys(&self) -> bool {
+            true
+        }
+
+        fn has_certs(&self) -> bool {
+            true
+        }
+    }
+
     /// Whether the client and the server accept the handshake.
     async fn handshake(client: ClientConfig, server: ServerConfig) -> (bool, bool) {
         let (near, far) = tokio::io::duplex(16 * 1024);
@@ -257,8 +275,7 @@ mod tests {
     #[tokio::test]
     async fn a_client_that_presents_no_key_is_refused() {
         let mut client = ours().client_config().0;
-        let empty = Arc::new(CertifiedKey::new(Vec::new(), ours().key.key.clone()));
-        client.client_auth_cert_resolver = Arc::new(AlwaysResolvesClientRawPublicKeys::new(empty));
+        client.client_auth_cert_resolver = Arc::new(NoKey);
         assert_eq!(handshake(client, ours().server_config()).await, (true, false));
     }
 
