@@ -15,8 +15,6 @@ pub mod transport;
 
 pub mod pipeline;
 
-pub mod relay;
-
 pub mod net;
 pub mod router;
 pub mod upstream;

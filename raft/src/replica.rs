@@ -77,7 +77,7 @@ pub struct ReplicaOptions {
     pub budget: Budget,
     /// Options for opening the store.
     pub store: Options,
-    /// Further routes of the peer port, such as the relay of sessions.
+    /// Further routes of the peer port, such as forwarded requests.
     pub routes: PeerRoutes,
 }
 

@@ -8,6 +8,7 @@ use erlmcp_raft::ReplicaStatus;
 use rustix::process::{Resource, getrlimit};
 
 use super::state::NodeState;
+use crate::api::Link;
 use crate::telemetry::metrics::{Metric, Registry};
 use crate::util::{clock, memory};
 
@@ -55,6 +56,13 @@ impl NodeState {
             ("misdirected", refused.misdirected),
         ];
         metrics.set_all(Metric::PeerRefused, reasons.map(|(reason, count)| (reason.to_owned(), count)));
+        let links = self.links();
+        let of_links =
+            |value: fn(&Link) -> u64| links.iter().map(move |link| (link.node.to_string(), value(link)));
+        metrics.set_all(Metric::Forwarded, of_links(|link| link.forwarded));
+        metrics.set_all(Metric::ForwardedFailed, of_links(|link| link.failed));
+        metrics.set_all(Metric::ForwardedInFlight, of_links(|link| link.in_flight));
+        metrics.set_all(Metric::ForwardingConnections, of_links(|link| link.connections));
         metrics.set_all(Metric::BuildInfo, [(env!("CARGO_PKG_VERSION").to_owned(), 1)]);
         let upstreams = self.upstreams.health();
         let each = |value: fn(&crate::api::Upstream) -> u64| {

@@ -62,6 +62,7 @@ async fn refuse_foreign(State(admin): State<Arc<Admin>>, request: Request, next:
     let is_owner = request.extensions().get::<ByOwner>().is_some();
     match admin.host_check.check(request.uri(), request.headers()) {
         Err(foreign) if !is_owner => {
+            admin.host_check.log_once(&foreign);
             request::AdminRefusal(StatusCode::FORBIDDEN, foreign.to_string()).into_response()
         }
         _ => next.run(request).await,

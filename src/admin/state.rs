@@ -4,6 +4,7 @@
 
 use std::sync::{Arc, OnceLock};
 
+use erlmcp_peer::StreamPool;
 use erlmcp_quota::{Readiness as ShareReadiness, grace_ms};
 use erlmcp_raft::{PeerStatus, ReplicaHandle, ReplicaStatus, Role, View};
 use parking_lot::Mutex;
@@ -12,7 +13,7 @@ use super::cluster_metrics::Nodes;
 use super::health::{NotReady, Readiness, is_draining};
 use crate::admission::Gate;
 use crate::api::{
-    ClusterSummary, Connections, Health, Latency, Member, MemberRole, NodeCounts, NodeSummary, Serving,
+    ClusterSummary, Connections, Health, Latency, Link, Member, MemberRole, NodeCounts, NodeSummary, Serving,
     State, Status, Throughput, Upstream,
 };
 use crate::monitor::{Capacity, ClusterMetrics, Contact, LastMessage, MetricsMessage, Recorder};
@@ -25,6 +26,8 @@ use crate::util::clock;
 pub struct NodeState {
     /// This node's Raft replica.
     pub replica: ReplicaHandle,
+    /// Connections on which this node forwards requests.
+    pub links: StreamPool,
     /// Counters of this node.
     pub recorder: Arc<Recorder>,
     /// Metrics of the other nodes.
@@ -218,9 +221,20 @@ impl NodeState {
                 calls: total(Metric::CallsInFlight),
                 refused: self.recorder.metrics().by_label(Metric::MessagesRefused),
             },
+            links: self.links(),
             store: Some(replica.store),
             peer_port: Some(replica.turned_away),
         }
+    }
+
+    /// The links to members over which this node has forwarded requests.
+    pub(super) fn links(&self) -> Vec<Link> {
+        let view = self.replica.view();
+        self.links
+            .report()
+            .into_iter()
+            .filter(|link| view.ledger.members().contains_key(&link.node))
+            .collect()
     }
 
     /// Client connections of `nodes` and of this node.

@@ -4,13 +4,11 @@
 mod budgets;
 mod client_counts;
 pub mod drain;
-mod forwards;
 mod gate;
 mod offenders;
 mod rate;
 
 pub use budgets::SharedBudget;
 pub use client_counts::{ClientCounts, Counted};
-pub use forwards::Forwards;
 pub use gate::{Gate, Slot, Turn, Use};
 pub use rate::{AcceptRate, ClientRates, CurrentRates, TooFast, TurnedAway};

@@ -21,7 +21,7 @@ mod tests;
 mod upstreams;
 
 pub use budget::{BudgetEntry, BudgetNode, BudgetReport, Rate, SetBudget, UPSTREAM_BUDGET};
-pub use erlmcp_peer::TurnedAway as PeerPort;
+pub use erlmcp_peer::{LinkReport as Link, TurnedAway as PeerPort};
 pub use erlmcp_raft::StoreStatus as Store;
 pub use limits::{BlockedAddress, LimitsReport, RefusedAddress, Unblock};
 pub use members::{Load, Member, MemberReport, Members};

@@ -5,11 +5,11 @@ use std::fmt;
 use serde::{Deserialize, Serialize};
 
 use super::members::{Load, Member};
-use super::metrics::{Connections, Serving};
+use super::metrics::{Connections, Serving, plural};
 use super::since::since;
 use super::states::{Health, State};
 use super::upstreams::{HealthState, Upstream};
-use super::{PeerPort, Store};
+use super::{Link, PeerPort, Store};
 
 /// Broken upstreams that have a line each, so that a status fits on a screen.
 const BROKEN_SHOWN_MAX: usize = 5;
@@ -58,6 +58,9 @@ pub struct Status {
     pub majority_contact_ms: Option<u64>,
     /// Sessions and calls of clients.
     pub serving: Serving,
+    /// Links over which this node has forwarded requests to the nodes that have their sessions or calls.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub links: Vec<Link>,
     /// The store of this node.
     pub store: Option<Store>,
     /// Requests and connections that this node's peer port refused.
@@ -111,6 +114,12 @@ pub struct NodeSummary {
     pub started_at_unix_ms: u64,
 }
 
+fn link_text(Link { node, connections, in_flight, forwarded, failed, problem }: &Link) -> String {
+    let state =
+        problem.clone().unwrap_or_else(|| format!("{connections} connection{}", plural(*connections)));
+    format!("{forwarded} to node {node}: {in_flight} in flight, {failed} failed; {state}")
+}
+
 impl Status {
     /// The first lines of the page for people, each with label and text. Missing values are omitted.
     #[must_use]
@@ -147,6 +156,8 @@ impl Status {
             ("", self.serving.to_string()),
         ];
         lines.retain(|(_, text)| !text.is_empty());
+        let labels = ["forwarded"].into_iter().chain(std::iter::repeat(""));
+        lines.extend(labels.zip(self.links.iter().map(link_text)));
         lines
     }
 

@@ -4,13 +4,17 @@
 //! Origin.
 
 use std::net::{IpAddr, SocketAddr};
+use std::sync::Arc;
 
 use http::{HeaderMap, HeaderValue, Uri, header};
+use parking_lot::Mutex;
 
 use crate::config::ServiceConfig;
 
 /// The longest DNS name (RFC 1035). An error repeats no more of a request.
 const DNS_NAME_BYTES_MAX: usize = 253;
+/// Refused hosts and origins that are logged, in the life of the process: any client can invent more.
+const LOGGED_MAX: usize = 64;
 
 /// The request is for another host, or from a page of another origin.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
@@ -33,6 +37,7 @@ pub struct HostCheck {
     origins: Vec<String>,
     /// The service listens on all addresses of the machine, so each of them may be its host.
     is_everywhere: bool,
+    logged: Arc<Mutex<Vec<OriginError>>>,
 }
 
 impl HostCheck {
@@ -46,6 +51,7 @@ impl HostCheck {
             hosts: http.allowed_hosts.iter().map(lower).chain(host_of(address)).collect(),
             origins: http.allowed_origins.iter().map(lower).collect(),
             is_everywhere: address.ip().is_unspecified(),
+            logged: Arc::default(),
         }
     }
 
@@ -82,6 +88,15 @@ impl HostCheck {
                 Ok(Some(origin.clone()))
             }
             (Some(origin), _) => Err(OriginError::Origin(shortened(origin.as_bytes()))),
+        }
+    }
+
+    /// Logs the refusal of a host or origin, unless it was logged before.
+    pub fn log_once(&self, refused: &OriginError) {
+        let mut logged = self.logged.lock();
+        if logged.len() < LOGGED_MAX && !logged.contains(refused) {
+            logged.push(refused.clone());
+            tracing::warn!("refused a request: {refused}");
         }
     }
 

@@ -2,8 +2,8 @@
 
 pub(crate) mod config_drift;
 pub(crate) mod drain;
+pub(crate) mod forwarding;
 pub(crate) mod leader_log;
 pub(crate) mod metrics_sync;
 pub mod quota;
 pub(crate) mod reconciler;
-pub(crate) mod relay_routes;

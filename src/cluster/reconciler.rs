@@ -94,9 +94,7 @@ pub(crate) fn providers(config: &Config, source: &Arc<NodeState>) -> Vec<Arc<dyn
 /// Whether a reload applies the key.
 fn is_applied(key: &str) -> bool {
     matches!(key, "admin.tools" | "telemetry.log")
-        || key.starts_with("limits.")
-            && key != "limits.requests_in_flight"
-            && !key.starts_with("limits.forwards_")
+        || key.starts_with("limits.") && key != "limits.requests_in_flight"
 }
 
 /// The `wanted` keys and lists with different values, without the upstreams.

@@ -98,12 +98,6 @@ section! {
     /// Requests in flight of one session or connection, and listening streams of one connection. On a
     /// connection that stays open, up to 1,000 further requests wait.
     requests_in_flight: u32 = 100, 1..=100_000, "requests";
-    /// Requests in flight that this node forwards to other nodes for one client: those that continue a
-    /// suspended call there. Applies to exempt addresses too, and if enabled is false.
-    forwards_in_flight: u32 = 100, 1..=100_000, "requests";
-    /// Such requests of one client per second, and twice as many at once. A node accepts about 8,000 per
-    /// second from all other nodes together.
-    forwards_per_second: u32 = 500, 1..=1_000_000, "requests";
     /// Apply the limits below. A client without credentials counts as its address, so the defaults allow for
     /// 3,000 agents behind one address. Behind a load balancer, set http.trusted_proxies.
     enabled: bool = true, Kind::Bool;

@@ -48,6 +48,12 @@ section! {
     /// Address that the other nodes use to reach this one. "auto" is its entry in cluster.nodes, or else the
     /// address on which it listens.
     advertise: Address = "auto", Kind::Address { auto: true };
+    /// HTTP/2 connections to each other node, on which this node forwards the requests of its clients. One
+    /// thread at a time serves a connection.
+    pool_connections: usize = 2, 1..=16, "connections";
+    /// Time within which another node must respond to a ping on such a connection. Otherwise the requests on
+    /// it get an error.
+    ping_timeout_ms: u64 = 5000, 500..=600_000, "milliseconds";
 }
 
 section! {

@@ -74,6 +74,11 @@ pub trait Provider: Send + Sync + 'static {
         false
     }
 
+    /// Whether it is a process of this node, whose tasks no other node knows.
+    fn is_process(&self) -> bool {
+        false
+    }
+
     /// Whether `request` can only continue a suspended call.
     fn resumes(&self, _: &Request) -> bool {
         false

@@ -88,12 +88,6 @@ refusals! {
     /// This address holds all the connections that one may hold.
     AddressConnectionsFull = 42_920, "address_connections_full",
         "too many open connections from your address (limits.connections_percent_per_address); close some";
-    /// This client has all the requests to other nodes in flight that one may have.
-    ForwardsFull = 42_921, "forwards_full",
-        "too many of your requests are in flight at other nodes (limits.forwards_in_flight); try again soon";
-    /// This client causes more requests to other nodes per second than one may.
-    ForwardsTooFast = 42_922, "forwards_too_fast",
-        "too many of your requests go to other nodes (limits.forwards_per_second); try again soon";
     /// This address was refused too often. Only counted: it gets no response.
     Blocked = 42_908, "blocked",
         "your address is blocked for a while (limits.block_after_violations)";

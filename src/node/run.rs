@@ -22,9 +22,9 @@ use super::{operators, options, upstreams};
 use crate::admin::{Admin, AdminToken, NodeState, Readiness, ReloadHandle, ReloadMode};
 use crate::admission::{Gate, SharedBudget};
 use crate::cluster::config_drift::ConfigDrift;
+use crate::cluster::forwarding::Forwarding;
 use crate::cluster::quota::{GuaranteeFile, ShareKeeper, ShareOptions};
 use crate::cluster::reconciler::{self, Reconciler};
-use crate::cluster::relay_routes::WaitingCalls;
 use crate::cluster::{drain, leader_log, metrics_sync};
 use crate::config::{Config, FilesPlan, ServiceConfig};
 use crate::monitor::{ClusterMetrics, Recorder};
@@ -83,11 +83,11 @@ async fn run_node(launch: Launch, bound: Bound, control: &Handle) -> Result<(), 
     let config = &launch.config;
     let (identity, secret) = load_identity(&launch)?;
     let token = AdminToken::open(&config.admin_token_file)?;
-    let task_key = TaskKey::derive(&secret.derive("task ids"));
+    let task_key = TaskKey::derive(&secret.derive("task ids")).on_node(config.node_id);
     let drift = ConfigDrift::default();
     let cluster = ClusterMetrics::new(config.sections.monitor.sync_interval_ms, clock::monotonic_ms());
-    let waiting = WaitingCalls::new(&secret, config.node_id);
-    let routes = waiting.routes(metrics_sync::routes(drift.routes(), &cluster), &config.sections.http);
+    let forwarding = Forwarding::new(&secret, config.node_id);
+    let routes = forwarding.routes(metrics_sync::routes(drift.routes(), &cluster), &config.sections);
     let options = options::replica(&launch, identity, secret, bound.peer, routes);
     let replica = spawn_on(control, Replica::start(options)).await??;
     let files = options::files(config, launch.open_files);
@@ -95,7 +95,7 @@ async fn run_node(launch: Launch, bound: Bound, control: &Handle) -> Result<(), 
     let readiness = Readiness::new(options::lease_ms(config), ending.state.clone());
     let service = Arc::new(options::service(config, &files));
     let (gate, share) = keep_share(&launch, &replica, service.http.connections_max, control);
-    let upstreams = Arc::new(upstreams::start(config, &files, &gate, waiting.states.clone())?);
+    let upstreams = Arc::new(upstreams::start(config, &files, &gate, forwarding.states.clone())?);
     let comparing = drift.clone().watch(upstreams.clone(), replica.handle());
     let source = node_state(config, &files, gate, &replica, readiness, (upstreams.clone(), drift, cluster));
     let telling = metrics_sync::send(source.clone());
@@ -110,7 +110,7 @@ async fn run_node(launch: Launch, bound: Bound, control: &Handle) -> Result<(), 
         token,
         task_key,
         traces: telemetry.traces.clone(),
-        waiting,
+        forwarding: forwarding.clone(),
         control: control.clone(),
     };
     let reloader = serve(&launch, bound.ports, &mut tasks, &ending, components);
@@ -127,11 +127,11 @@ async fn run_node(launch: Launch, bound: Bound, control: &Handle) -> Result<(), 
         }
         ending.drain.cancel();
         share.stop();
-        // Suspended calls have no connection, and get the same time.
-        let time = Duration::from_millis(config.sections.drain.timeout_ms);
-        let deadline = tokio::time::Instant::now() + time;
+        // Suspended and forwarded calls have no connection here, and get the same time.
+        let deadline = tokio::time::Instant::now() + Duration::from_millis(config.sections.drain.timeout_ms);
         ending.drained.cancelled().await;
-        let _ = tokio::time::timeout_at(deadline, upstreams.suspended_calls_ended()).await;
+        let calls = upstreams.suspended_calls_ended().then(|()| forwarding.served());
+        let _ = tokio::time::timeout_at(deadline, calls).await;
         // Only now, when no connection is open.
         tokio::join!(upstreams.stop(), share.given_back(), telemetry.stop());
     };
@@ -170,7 +170,7 @@ struct Components {
     token: AdminToken,
     task_key: TaskKey,
     traces: Traces,
-    waiting: WaitingCalls,
+    forwarding: Forwarding,
     control: Handle,
 }
 
@@ -205,17 +205,19 @@ fn serve(
         snapshots,
         recorder: recorder.clone(),
         server_info: options::server_info(),
-        node_id: config.node_id,
+        session_ids: components.forwarding.session_ids.clone(),
         config: components.service.clone(),
         drain: ending.state.clone(),
         stop: ending.drain.clone(),
         budget: SharedBudget::of_cluster(&gate),
         traces: components.traces,
-        relay: Some(components.waiting.relay(components.source.replica.clone(), &components.service)),
+        homes: Some(
+            components.forwarding.homes(components.source.replica.clone(), components.source.links.clone()),
+        ),
     });
-    components.waiting.serve(pipeline.clone());
     let rates = pipeline.rates();
     let edge = HttpService::new(pipeline, components.service.clone(), config.http_listen);
+    components.forwarding.serve(edge.clone());
     let admin = Admin::routes(Admin {
         source: components.source,
         token: components.token,
@@ -281,6 +283,7 @@ fn node_state(
     Arc::new(NodeState {
         capacity: options::capacity(config, files),
         replica: replica.handle(),
+        links: Forwarding::pool(&replica.handle().client, &config.sections),
         recorder: Arc::new(Recorder::new(gate.metrics().clone())),
         cluster,
         history: Mutex::new(History::new(clock::monotonic_ms())),

@@ -1,11 +1,13 @@
 //! The phase `admit`: the rate of the client, the budget of the cluster, drain, and memory.
 //!
 //! Limits count work. A message counts before it is parsed, so an invalid one counts too. It is refused only
-//! after it is read, because a message that ends work always passes.
+//! after it is read, because a message that ends work always passes. Of a forwarded message, the entry node
+//! counts the rate and the home all the rest.
 
 use std::sync::Arc;
 use std::time::Duration;
 
+use bytes::Bytes;
 use serde_json::json;
 
 use super::context::Inbound;
@@ -14,7 +16,7 @@ use super::{Pipeline, Rejected, Reply, bounds, peek};
 use crate::admission::{ClientRates, TooFast};
 use crate::auth::Client;
 use crate::mcp::refusal::Refusal;
-use crate::mcp::{Era, MEMBERS_MAX, Message, Method, Request, RpcError, raw};
+use crate::mcp::{Era, MEMBERS_MAX, Message, Method, Request, RpcError, encode_error, raw};
 
 /// Time before a client that sends too fast gets its refusal. It slows down clients that repeat at once.
 const TOO_FAST_DELAY: Duration = Duration::from_millis(100);
@@ -34,7 +36,12 @@ pub(super) struct Admission(Result<(), TooFast>);
 
 /// Counts a message against the rate of its client, unless another node has done so.
 pub(super) fn count(from: &Inbound<'_>) -> Admission {
-    Admission::count(from.rates().filter(|_| !from.is_forwarded), &from.context.client)
+    match from.entry {
+        None => Admission::count(from.rates(), &from.context.client),
+        // Such a message is no request, so nobody is told the key or the time.
+        Some(entry) if entry.is_too_fast => Admission(Err(TooFast { key: "limits", retry_after_ms: 0 })),
+        Some(_) => Admission(Ok(())),
+    }
 }
 
 /// The error for a message above a rate. Too many of them block the address of `client`.
@@ -79,6 +86,10 @@ impl Admission {
         Admission(rates.map_or(Ok(()), |rates| rates.count_message(client)))
     }
 
+    pub(super) fn is_too_fast(self) -> bool {
+        self.0.is_err()
+    }
+
     /// The refusal of a message that is `invalid`. Above the rate, that is its reason.
     pub(super) fn of_invalid(
         self,
@@ -94,7 +105,7 @@ impl Admission {
 }
 
 impl Pipeline {
-    /// Decides whether the node takes on the work of a message.
+    /// Decides whether the node takes on the work of a message, or forwards it to its `home`.
     ///
     /// # Errors
     /// A limit is used up, a name is too long, or the node drains.
@@ -102,13 +113,21 @@ impl Pipeline {
         &self,
         admission: Admission,
         parsed: &Parsed,
+        home: Option<u64>,
         from: &Inbound<'_>,
     ) -> Result<(), Rejected> {
-        if from.is_forwarded || self.ends_work(&parsed.message, from) {
+        if home.is_some() && peek::ends_wait(&parsed.message) || self.ends_work(&parsed.message, from) {
             return Ok(());
         }
         let reject = |error| parsed.reject(error);
         admission.0.map_err(|exceeded| reject(too_fast(from.rates(), &from.context.client, exceeded)))?;
+        if home.is_some() {
+            return Ok(());
+        }
+        // A forwarded message has no connection here that the drain could close.
+        if from.entry.is_some() && self.stop.is_cancelled() && !peek::is_awaited(&parsed.message) {
+            return Err(reject(Refusal::Stopping.into()));
+        }
         // A ping keeps a connection alive, also while other clients use up the budget.
         if parsed.request().is_none_or(|request| request.method != Method::Ping) {
             self.budget
@@ -127,18 +146,18 @@ impl Pipeline {
         if is_new { Err(reject(Refusal::Draining.into())) } else { Ok(()) }
     }
 
-    /// Charges a message of `bytes` bytes to its client, for as long as any part of the node holds it. A
-    /// response without room becomes an error, so that its call does not wait for ever.
+    /// Charges the message `frame` to its client, for as long as any part of the node holds it. A response
+    /// without room becomes an error, so that its call does not wait for ever.
     ///
     /// # Errors
     /// The client has its share of the memory.
     pub(super) fn charge(
         &self,
         parsed: &mut Parsed,
-        bytes: usize,
+        frame: &mut Bytes,
         from: &Inbound<'_>,
     ) -> Result<(), Rejected> {
-        let (budget, client) = (&self.memory.requests, from.context.client.key());
+        let (budget, client, bytes) = (&self.memory.requests, from.context.client.key(), frame.len());
         let full = || RpcError::from(Refusal::ClientMemoryFull);
         match &mut parsed.message {
             Message::Request(request) if request.method != Method::Ping => {
@@ -159,6 +178,7 @@ impl Pipeline {
                     (Some(charge), Err(error)) => Err(error.charged(charge)),
                     (None, _) => {
                         self.recorder.refused(Refusal::ClientMemoryFull.name());
+                        response.id.iter().for_each(|id| *frame = encode_error(id, &full()));
                         Err(raw(&json!({ "code": full().code, "message": full().message })))
                     }
                 };

@@ -44,8 +44,15 @@ impl Pipeline {
         if text.trim_ascii_start().first() != Some(&b'[') {
             return Ok(None);
         }
-        let session = self.session(from);
-        if !session.is_ok_and(|session| session.params().version.as_str() <= LAST_REVISION) {
+        let may_have_batches = match self.session(from) {
+            Ok(session) => has_batches(session.params().version.as_str()),
+            // Each message is forwarded by itself, and its home checks the revision.
+            Err(_) if from.session_id.as_deref().is_some_and(|id| self.home_of_session(id).is_some()) => {
+                !matches!(from.version(), Ok(VersionHeader::Is(version)) if !has_batches(version))
+            }
+            Err(_) => false,
+        };
+        if !may_have_batches {
             return Ok(None);
         }
         let members = split(frame)?;
@@ -60,13 +67,19 @@ impl Pipeline {
         from: &Inbound<'_>,
     ) -> BoxFuture<'static, Reply> {
         let (pipeline, from) = (self.clone(), from.detached());
-        Box::pin(async move { pipeline.run_batch(members, &from.inbound()).await })
+        Box::pin(async move {
+            pipeline.run_batch(members, &Inbound { is_in_batch: true, ..from.inbound() }).await
+        })
     }
 
     async fn run_batch(self: &Arc<Self>, members: Vec<Member>, from: &Inbound<'_>) -> Reply {
         let bytes = &AtomicUsize::new(0);
         let responses = members.into_iter().map(|Member { frame, id }| async move {
             let response = match self.run(frame, from).await {
+                Reply::Later(_, forwarded) => match forwarded.await {
+                    Reply::Response(outcome) => outcome.body,
+                    _ => return None,
+                },
                 Reply::Events(events) => events.result().await.body,
                 Reply::Response(outcome) if is_used_up(outcome.error_code) => delayed(outcome.body).await,
                 Reply::Response(outcome) | Reply::Opened(outcome, _) => outcome.body,
@@ -97,6 +110,11 @@ impl Pipeline {
             None => response,
         }
     }
+}
+
+/// Whether the protocol `revision` has batches.
+pub(super) fn has_batches(revision: &str) -> bool {
+    revision <= LAST_REVISION
 }
 
 /// The messages of a batch.

@@ -6,6 +6,7 @@ use std::sync::Arc;
 use serde::{Deserialize, Serialize};
 use smol_str::SmolStr;
 
+use super::forwarded::Entry;
 use super::headers::single;
 use super::revision::{VersionHeader, parse_revision};
 use super::snapshot::Snapshot;
@@ -94,8 +95,9 @@ pub(super) struct Inbound<'a> {
     pub(super) context: &'a RequestContext,
     pub(super) connection: Connection<'a>,
     pub(super) snapshot: Arc<Snapshot>,
-    /// Another node has admitted and counted the message, and has forwarded it.
-    pub(super) is_forwarded: bool,
+    /// What the node of its client says of a message that it has forwarded.
+    pub(super) entry: Option<Entry>,
+    pub(super) is_in_batch: bool,
 }
 
 /// An [`Inbound`] that borrows nothing.
@@ -104,13 +106,15 @@ pub(super) struct Detached {
     admitted: Option<Admitted>,
     streams: usize,
     snapshot: Arc<Snapshot>,
+    entry: Option<Entry>,
 }
 
 impl Detached {
     pub(super) fn inbound(&self) -> Inbound<'_> {
         let connection =
             Connection { admitted: self.admitted.as_ref(), is_running: None, streams: self.streams };
-        Inbound { context: &self.context, connection, snapshot: self.snapshot.clone(), is_forwarded: false }
+        let (snapshot, entry) = (self.snapshot.clone(), self.entry);
+        Inbound { context: &self.context, connection, snapshot, entry, is_in_batch: false }
     }
 }
 
@@ -118,7 +122,8 @@ impl Inbound<'_> {
     /// A copy for work that goes on beside later messages of the connection.
     pub(super) fn detached(&self) -> Detached {
         let (context, admitted) = (self.context.clone(), self.connection.admitted.cloned());
-        Detached { context, admitted, streams: self.connection.streams, snapshot: self.snapshot.clone() }
+        let (streams, snapshot) = (self.connection.streams, self.snapshot.clone());
+        Detached { context, admitted, streams, snapshot, entry: self.entry }
     }
 
     /// The slot of the connection.

@@ -11,6 +11,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use futures_util::stream::{self, Stream};
+use serde::{Deserialize, Serialize};
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::AbortOnDropHandle;
 
@@ -27,7 +28,7 @@ const PRIMED_SINCE: &str = "2025-11-25";
 const SSE_RETRY_MS: u64 = 3_000;
 
 /// One event of a stream.
-#[derive(Debug)]
+#[derive(Debug, Serialize, Deserialize)]
 pub enum StreamEvent {
     /// A message. With an id, a client can continue behind it; it has the pause before it reconnects if the
     /// client does not know that yet.
@@ -36,7 +37,8 @@ pub enum StreamEvent {
         id: Option<EventId>,
         /// Milliseconds.
         retry_ms: Option<u64>,
-        /// The message, encoded.
+        /// The message, encoded. Between nodes it is the body of the frame.
+        #[serde(skip)]
         message: Bytes,
     },
     /// A position from which the client could continue, and the pause before it does, in milliseconds.
@@ -51,6 +53,29 @@ impl StreamEvent {
     pub fn plain(message: Bytes) -> StreamEvent {
         StreamEvent::Message { id: None, retry_ms: None, message }
     }
+
+    /// Its message; empty if it has none.
+    pub(super) fn message(&self) -> &[u8] {
+        if let StreamEvent::Message { message, .. } = self { message } else { &[] }
+    }
+
+    /// The same, without a copy.
+    pub(super) fn into_message(self) -> Bytes {
+        if let StreamEvent::Message { message, .. } = self { message } else { Bytes::new() }
+    }
+
+    /// The event with another `message`, if it has one.
+    pub(super) fn with_message(self, message: Bytes) -> StreamEvent {
+        match self {
+            StreamEvent::Message { id, retry_ms, .. } => StreamEvent::Message { id, retry_ms, message },
+            other => other,
+        }
+    }
+
+    /// Whether a client can resume its stream after it.
+    pub(super) fn has_id(&self) -> bool {
+        matches!(self, StreamEvent::Start(..) | StreamEvent::Message { id: Some(_), .. })
+    }
 }
 
 /// Events of one request, or of a session.
@@ -63,8 +88,8 @@ pub struct Events {
 
 enum EventSource {
     Modern(PendingCall),
-    /// A modern call in a task of its own, so that it continues, ends in time and frees its slot whether or
-    /// not its client reads.
+    /// A modern or forwarded call in a task of its own, so that it continues, ends in time and frees its slot
+    /// whether or not its client reads.
     Running {
         output: Arc<OutputQueue>,
         _task: AbortOnDropHandle<()>,
@@ -72,6 +97,8 @@ enum EventSource {
     Legacy(Unbroken),
     Session(LogReader),
     Listen(Box<Listening>),
+    /// Only the pause before the client tries again.
+    Retry,
     Over,
 }
 
@@ -186,6 +213,27 @@ impl From<Listening> for Events {
 }
 
 impl Events {
+    /// The events that `fill` adds to `output`, in a task of its own.
+    pub(super) fn queued<F>(output: Arc<OutputQueue>, fill: impl FnOnce(Ending) -> F) -> Events
+    where
+        F: Future<Output = ()> + Send + 'static,
+    {
+        let _task = AbortOnDropHandle::new(tokio::spawn(fill(Ending(output.clone()))));
+        Events { source: EventSource::Running { output, _task }, soon: Duration::ZERO, id: None }
+    }
+
+    /// A stream that ends at once, and tells its client when to open it again.
+    pub(super) fn retry() -> Events {
+        Events { source: EventSource::Retry, soon: Duration::ZERO, id: None }
+    }
+
+    /// The request whose response ends a stream that its session stores.
+    #[must_use]
+    pub fn stored_request(&self) -> Option<Id> {
+        let EventSource::Session(LogReader { reader, .. }) = &self.source else { return None };
+        reader.session().request_of(reader.stream())
+    }
+
     /// The call, unless its messages take another way.
     pub(super) fn call(&mut self) -> Option<&mut PendingCall> {
         match &mut self.source {
@@ -194,6 +242,7 @@ impl Events {
             EventSource::Running { .. }
             | EventSource::Session(_)
             | EventSource::Listen(_)
+            | EventSource::Retry
             | EventSource::Over => None,
         }
     }
@@ -255,11 +304,7 @@ impl Events {
 
     fn become_stream(&mut self, first: Option<Outbound>, output: impl FnOnce() -> Arc<OutputQueue>) {
         self.source = match std::mem::replace(&mut self.source, EventSource::Over) {
-            EventSource::Modern(call) => {
-                let output = output();
-                let task = tokio::spawn(run(call, first, Ending(output.clone())));
-                EventSource::Running { output, _task: AbortOnDropHandle::new(task) }
-            }
+            EventSource::Modern(call) => Events::queued(output(), |output| run(call, first, output)).source,
             EventSource::Legacy(mut unbroken) => {
                 let Some(call) = unbroken.call.take() else { return };
                 let session = unbroken.session.clone();
@@ -292,8 +337,10 @@ impl Events {
     pub async fn next(&mut self) -> Option<StreamEvent> {
         loop {
             let item = match &mut self.source {
-                EventSource::Running { output, .. } => {
-                    return poll_fn(|cx| output.poll_pop(cx)).await.map(StreamEvent::plain);
+                EventSource::Running { output, .. } => return poll_fn(|cx| output.poll_pop(cx)).await,
+                EventSource::Retry => {
+                    self.finish();
+                    return Some(StreamEvent::Pause(SSE_RETRY_MS));
                 }
                 EventSource::Session(log) => return log.next().await,
                 EventSource::Listen(listening) => return listening.next().await.map(StreamEvent::plain),
@@ -319,7 +366,13 @@ fn spoken(item: StreamItem) -> Option<Bytes> {
 }
 
 /// Ends a queue, however the task of its call ends.
-struct Ending(Arc<OutputQueue>);
+pub(super) struct Ending(Arc<OutputQueue>);
+
+impl Ending {
+    pub(super) fn push(&self, event: StreamEvent) {
+        self.0.push(event);
+    }
+}
 
 impl Drop for Ending {
     fn drop(&mut self) {
@@ -336,7 +389,7 @@ async fn run(mut call: PendingCall, first: Option<Outbound>, output: Ending) {
             None => call.next().await,
         };
         let is_over = matches!(item, StreamItem::Done(_));
-        spoken(item).into_iter().for_each(|message| output.0.push(message));
+        spoken(item).into_iter().for_each(|message| output.push(StreamEvent::plain(message)));
         if is_over {
             return;
         }

@@ -75,14 +75,14 @@ impl Pipeline {
                 Err(RpcError::internal(text).with_data(&data))
             }
             () = self.drained() => {
-                let cut = cut(Some(permitted), request);
+                let cut = cut(permitted, request);
                 Err(RpcError::internal(format!("the node is stopping and {cut}")))
             }
         }
     }
 
     /// Error for a call whose connection is about to be closed, because this node may not keep it.
-    pub(super) fn cut_off(permitted: Option<&Permitted>, request: &Request) -> RpcError {
+    pub(super) fn cut_off(permitted: &Permitted, request: &Request) -> RpcError {
         let cut = cut(permitted, request);
         let text = format!(
             "this node has lost contact with the cluster and closes this connection, and {cut}; connect to \
@@ -101,7 +101,7 @@ impl Pipeline {
     }
 
     /// Returns when a draining node can wait no longer.
-    async fn drained(&self) {
+    pub(super) async fn drained(&self) {
         self.stop.cancelled().await;
         // Less than the transport waits, so that the response gets out.
         Deadline::after(Duration::from_millis(self.config.drain.timeout_ms / 5 * 4)).await;
@@ -143,9 +143,9 @@ impl Pipeline {
     }
 }
 
-/// Message for a client whose call was interrupted; `permitted` is unknown for a call on another node.
-fn cut(permitted: Option<&Permitted>, request: &Request) -> String {
-    let may_be_repeated = permitted.is_some_and(|target| capabilities::may_be_repeated(target));
+/// Message for a client whose call was interrupted.
+fn cut(permitted: &Permitted, request: &Request) -> String {
+    let may_be_repeated = capabilities::may_be_repeated(permitted);
     let outcome = if may_be_repeated { "it is safe to repeat" } else { "its outcome is unknown" };
     format!("{} has not ended; {outcome}", request.method)
 }

@@ -1,113 +1,251 @@
-//! Requests that continue a call on another node. The node of the client admits and records such a request;
-//! the node of the call runs the other phases.
+//! Forwarding at the entry node: sends a request to its home, and turns the parts of the response into a
+//! [`Reply`].
+//!
+//! The response is read as it arrives. What the client has not read waits in an [`OutputQueue`] and is charged
+//! to that client, so a slow reader never holds up the link.
 
+use std::borrow::Cow;
 use std::sync::Arc;
 
 use bytes::Bytes;
-use serde::{Deserialize, Serialize};
-use tokio_util::sync::CancellationToken;
+use erlmcp_peer::{Frame, PeerError, ResponseFrames, StreamPool, Target, to_body};
+use futures_util::future::BoxFuture;
 
-use super::context::{Connection, Inbound};
+use super::delivery::Ending;
 use super::dispatch::lost;
+use super::forwarded::{Action, Entry, Forwarded, Part};
+use super::locate::no_session;
+use super::output::charge_large;
 use super::parse::Parsed;
-use super::{EncodedResponse, PendingCall, Pipeline, Rejected, Reply, RequestContext, StreamItem};
-use crate::mcp::{LogLevel, Message, Outbound, RawJson, RequestStates, Responder, RpcError, encode_call};
+use super::{Connection, EncodedResponse, Events, Pipeline, Rejected, Reply, RequestContext, StreamEvent};
+use crate::admission::Slot;
+use crate::auth::ClientKey;
+use crate::mcp::{Era, Id, RequestStates, RpcError, parse};
+use crate::net::Activity;
 
-/// Bytes of notifications that are forwarded with a response; more are dropped.
-const MESSAGES_BYTES_MAX: usize = 64 * 1024;
-
-/// A client's request on its way to another node.
-#[derive(Debug, Serialize, Deserialize)]
-pub struct ForwardedRequest {
-    /// Its sender, and what came with it.
-    pub context: RequestContext,
-    /// The JSON-RPC request.
-    pub message: RawJson,
+/// The other nodes, as homes of sessions, suspended calls and tasks.
+pub struct Homes {
+    /// Name the nodes on which calls are suspended.
+    pub states: RequestStates,
+    /// The connections to them.
+    pub pool: StreamPool,
+    /// The address of a node; `None` unless it is a member.
+    pub target: Box<dyn Fn(u64) -> Option<Target> + Send + Sync>,
 }
 
-/// The response of that node.
-#[derive(Debug, Serialize, Deserialize)]
-pub struct ForwardedResponse {
-    /// Notifications before the response.
-    pub messages: Vec<RawJson>,
-    /// The JSON-RPC response.
-    pub response: RawJson,
-    /// Its HTTP status.
-    pub status: u16,
-    /// Its JSON-RPC code if it is an error.
-    pub error_code: Option<i64>,
+/// One forwarded request.
+struct Exchange {
+    pipeline: Arc<Pipeline>,
+    home: u64,
+    /// The request that waits for a response, if it is one.
+    id: Option<Id>,
+    client: ClientKey,
+    connection: Arc<Activity>,
+    slot: Option<Arc<Slot>>,
+}
+
+/// Why a forwarded request gets no response from its home.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Failure {
+    /// The home is no member of the cluster any more.
+    Removed,
+    /// The home has not got the request.
+    Unreachable,
+    /// The link broke after the request was sent.
+    Lost,
+    /// This node stops and can wait no longer.
+    Stopping,
+    /// This node may not keep the connection.
+    NoShare,
+}
+
+/// A message, and the charge for it. Both are dropped when it is sent.
+struct Sending {
+    frame: Bytes,
+    _parsed: Parsed,
+}
+
+impl AsRef<[u8]> for Sending {
+    fn as_ref(&self) -> &[u8] {
+        &self.frame
+    }
 }
 
 impl Pipeline {
-    /// Begins to forward a request to `node`.
-    ///
-    /// # Errors
-    /// It is not a request.
-    pub(super) fn forward(
+    /// Begins to forward the message `frame` to `home`.
+    pub(super) fn forward_message(
         self: &Arc<Self>,
-        node: u64,
-        parsed: Parsed,
-        from: &Inbound<'_>,
-    ) -> Result<Reply, Rejected> {
-        let Message::Request(request) = parsed.message else { return Err(RequestStates::refusal().into()) };
-        let message = raw_of(&encode_call(&request.id, &request.method, &request.params))?;
-        let forwarded = ForwardedRequest { context: from.context.clone(), message };
-        let id = (!from.context.has_headers()).then(|| request.id.clone());
-        let (pipeline, slot, cancelled) = (self.clone(), from.slot(), CancellationToken::new());
-        let (responder, frames) = Responder::new(None, cancelled.clone());
-        let work = Box::pin(async move {
-            let _running = pipeline.recorder.call_begun();
-            let response = tokio::select! {
-                response = pipeline.send(node, &forwarded, &responder) => response,
-                () = lost(slot.as_deref()) => Err(Pipeline::cut_off(None, &request)),
-            };
-            response.unwrap_or_else(|error| EncodedResponse::failure(&request, &error))
+        home: u64,
+        (frame, parsed): (Bytes, Parsed),
+        entry: Entry,
+        (context, connection): (&RequestContext, Connection<'_>),
+    ) -> Reply {
+        let (id, era) = (parsed.message.request_id().cloned(), parsed.era());
+        let body = Bytes::from_owner(Sending { frame, _parsed: parsed });
+        let request = request(context, Action::Message(entry), body);
+        let exchange = Exchange::new(self, home, id.clone(), context, connection);
+        let reply = exchange.run(request, move |exchange, failure| match (failure, era) {
+            (Failure::Removed, Era::Legacy) => exchange.respond(no_session()),
+            (Failure::Removed, Era::Modern) => exchange.respond(RequestStates::refusal()),
+            _ if exchange.id.is_none() => Reply::Nothing,
+            _ => exchange.respond(exchange.error(failure)),
         });
-        // The other node has dropped the log messages that the client does not want.
-        let call = PendingCall::new(work, frames, Some(LogLevel::Debug), cancelled);
-        Ok(Reply::Events(self.events(call, None).named(id)))
+        Reply::Later(id, reply)
     }
 
-    async fn send(
-        &self,
-        node: u64,
-        request: &ForwardedRequest,
-        responder: &Responder,
-    ) -> Result<EncodedResponse, RpcError> {
-        let relay = self.relay.as_ref().ok_or_else(RequestStates::refusal)?;
-        let response = relay.send(node, request.context.client.key(), request).await?;
-        let ForwardedResponse { messages, response, status, error_code } =
-            Option::ok_or_else(response, RequestStates::refusal)?;
-        for message in messages {
-            let _ = responder.send(message.into_bytes()).await;
+    /// Lets `home` serve a request that does not pass the phases: `action`, with the `body` that belongs to it.
+    pub fn forward(
+        self: &Arc<Self>,
+        home: u64,
+        (action, body): (Action, Bytes),
+        context: &RequestContext,
+        connection: Connection<'_>,
+    ) -> BoxFuture<'static, Reply> {
+        // The stream would take events from the session and end before it has passed them on.
+        if matches!(action, Action::OpenStream(None)) && self.stop.is_cancelled() {
+            return Box::pin(std::future::ready(Reply::Events(Events::retry())));
         }
-        Ok(EncodedResponse { body: response.into_bytes(), status, error_code })
-    }
-
-    /// Serves a request that another node has forwarded; `None` if it is no call.
-    pub async fn receive_forwarded(self: Arc<Self>, request: ForwardedRequest) -> Option<ForwardedResponse> {
-        let (context, connection) = (&request.context, Connection::default());
-        let from = Inbound { context, connection, snapshot: self.snapshot(), is_forwarded: true };
-        let (mut messages, mut bytes) = (Vec::new(), 0);
-        let EncodedResponse { body, status, error_code } =
-            match self.run(request.message.into_bytes(), &from).await {
-                Reply::Response(response) => response,
-                Reply::Events(mut events) => loop {
-                    match events.call()?.next().await {
-                        StreamItem::Done(response) => break response,
-                        StreamItem::Message(Outbound::Message(message)) => {
-                            bytes += message.len();
-                            messages.extend(raw_of(&message).ok().filter(|_| bytes <= MESSAGES_BYTES_MAX));
-                        }
-                        StreamItem::Message(Outbound::CloseStream { .. }) => {}
-                    }
-                },
-                _ => return None,
-            };
-        Some(ForwardedResponse { messages, response: raw_of(&body).ok()?, status, error_code })
+        let id = matches!(action, Action::PostBesideSse).then(|| parse(body.clone()).ok()).flatten();
+        let id = id.and_then(|message| message.request_id().cloned());
+        let (is_get, is_delete) =
+            (matches!(action, Action::OpenStream(_)), matches!(action, Action::EndSession));
+        let exchange = Exchange::new(self, home, id, context, connection);
+        exchange.run(request(context, action, body), move |exchange, failure| match failure {
+            Failure::Removed => exchange.respond(no_session()),
+            // After two error statuses, clients never open the stream again.
+            _ if is_get => Reply::Events(Events::retry()),
+            _ if is_delete => exchange.respond(exchange.error(failure).with_status(502)),
+            _ => exchange.respond(exchange.error(failure)),
+        })
     }
 }
 
-fn raw_of(message: &Bytes) -> Result<RawJson, RpcError> {
-    serde_json::from_slice(message).map_err(|error| RpcError::internal(error.to_string()))
+fn request(context: &RequestContext, action: Action, body: Bytes) -> Frame {
+    Frame { head: to_body(&Forwarded { context: Cow::Borrowed(context), action }), body }
+}
+
+impl Exchange {
+    fn new(
+        pipeline: &Arc<Pipeline>,
+        home: u64,
+        id: Option<Id>,
+        context: &RequestContext,
+        Connection { admitted, .. }: Connection<'_>,
+    ) -> Exchange {
+        let (connection, slot) = admitted.map(|it| (it.activity.clone(), it.slot.clone())).unzip();
+        let (client, connection) = (context.client.key(), connection.unwrap_or_default());
+        Exchange { pipeline: pipeline.clone(), home, id, client, connection, slot }
+    }
+
+    /// The reply of the home to `request`, or else what `failed` makes of the failure.
+    fn run(
+        self,
+        request: Frame,
+        failed: impl FnOnce(&Exchange, Failure) -> Reply + Send + 'static,
+    ) -> BoxFuture<'static, Reply> {
+        Box::pin(async move {
+            let first = tokio::select! {
+                biased;
+                first = self.first_part(request) => first,
+                failure = self.interruption(false) => Err(failure),
+            };
+            match first {
+                Ok((Part::Accepted, ..)) => Reply::Nothing,
+                Ok((Part::Response { status, error_code }, body, _)) => {
+                    Reply::Response(EncodedResponse { body, status, error_code })
+                }
+                Ok((Part::Stream { is_endless }, id, frames)) => self.stream(frames, is_endless, &id),
+                Ok((Part::Event(_) | Part::End, ..)) => failed(&self, Failure::Lost),
+                Err(failure) => failed(&self, failure),
+            }
+        })
+    }
+
+    async fn first_part(&self, request: Frame) -> Result<(Part, Bytes, ResponseFrames), Failure> {
+        let homes = self.pipeline.homes.as_ref().ok_or(Failure::Removed)?;
+        let target = (homes.target)(self.home).ok_or(Failure::Removed)?;
+        let mut frames = homes.pool.open(self.home, &target, request).await.map_err(|error| match error {
+            PeerError::Lost { .. } => Failure::Lost,
+            _ => Failure::Unreachable,
+        })?;
+        let (part, body) = self.next_part(&mut frames).await.ok_or(Failure::Lost)?;
+        Ok((part, body, frames))
+    }
+
+    /// `None` if the link breaks, or if the client's connection is closed for the memory that the part takes.
+    async fn next_part(&self, frames: &mut ResponseFrames) -> Option<(Part, Bytes)> {
+        let (head, length) = frames.head().await.ok()?;
+        let part = serde_json::from_slice(&head).ok()?;
+        drop(head);
+        let _charge =
+            charge_large(&self.pipeline.memory.responses, self.client, &self.connection, length).ok()?;
+        Some((part, frames.body(length).await.ok()?))
+    }
+
+    /// Resolves when this node can wait for the home no longer.
+    async fn interruption(&self, is_endless: bool) -> Failure {
+        let stops = async {
+            self.pipeline.stop.cancelled().await;
+            if !is_endless {
+                Box::pin(self.pipeline.drained()).await;
+            }
+        };
+        tokio::select! {
+            () = stops => Failure::Stopping,
+            () = lost(self.slot.as_deref()) => Failure::NoShare,
+        }
+    }
+
+    /// The events in `frames`, which belong to the request `id` if that is not empty.
+    fn stream(mut self, mut frames: ResponseFrames, is_endless: bool, id: &[u8]) -> Reply {
+        self.id = self.id.or_else(|| Id::from_raw(&serde_json::from_slice(id).ok()?));
+        let output = self.pipeline.output(self.client, Some(&self.connection));
+        Reply::Events(Events::queued(output, move |output: Ending| async move {
+            let mut can_resume = false;
+            let passing = async {
+                loop {
+                    match self.next_part(&mut frames).await {
+                        Some((Part::Event(event), message)) => {
+                            can_resume |= event.has_id();
+                            output.push(event.with_message(message));
+                        }
+                        Some((Part::End, _)) => return None,
+                        _ => return Some(Failure::Lost),
+                    }
+                }
+            };
+            let failure = tokio::select! {
+                biased;
+                failure = passing => failure,
+                failure = self.interruption(is_endless) => Some(failure),
+            };
+            // If only this node is the reason, the call goes on, and the client resumes it at another node.
+            if let (Some(failure), Some(id)) = (failure, &self.id)
+                && (failure == Failure::Lost || !can_resume)
+            {
+                output.push(StreamEvent::plain(EncodedResponse::error(id, &self.error(failure)).body));
+            }
+        }))
+    }
+
+    fn respond(&self, error: RpcError) -> Reply {
+        Reply::Response(Rejected { id: self.id.clone(), error }.outcome())
+    }
+
+    /// The error for the client. Its status is 200: clients end their session at any other, and proxies may
+    /// repeat the request.
+    fn error(&self, failure: Failure) -> RpcError {
+        let home = self.home;
+        let cause = match failure {
+            Failure::Stopping => "the node of this connection is stopping".to_owned(),
+            Failure::NoShare => "the node of this connection has lost contact with the cluster".to_owned(),
+            Failure::Removed | Failure::Unreachable | Failure::Lost => {
+                format!("node {home}, which has the session or call of this request, does not respond")
+            }
+        };
+        let may_have_run = !matches!(failure, Failure::Removed | Failure::Unreachable);
+        let outcome = if may_have_run { "the request may have run" } else { "the request has not run" };
+        let data = serde_json::json!({ "node": home, "mayHaveRun": may_have_run });
+        RpcError::internal(format!("{cause}; {outcome}")).with_data(&data).with_status(200)
+    }
 }

@@ -79,7 +79,7 @@ impl Pipeline {
             biased;
             () = running.cancelled().cancelled() => Err(RpcError::new(code::CANCELLED, "request cancelled")),
             served = self.serve_in_session(&permitted, &request, &session, &caller, &responder) => served,
-            () = lost(slot.as_deref()) => Err(Pipeline::cut_off(Some(&permitted), &request)),
+            () = lost(slot.as_deref()) => Err(Pipeline::cut_off(&permitted, &request)),
         };
         let outcome = match served {
             Ok(result) => EncodedResponse::result(&request.id, &result),

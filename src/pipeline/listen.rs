@@ -137,6 +137,13 @@ pub(super) fn open(
     Ok(listening)
 }
 
+/// The ids of the tasks for which `request` listens, as far as they can be read.
+pub(super) fn task_ids(request: &Request) -> impl Iterator<Item = String> {
+    let wanted = request.params.object("notifications");
+    let ids = wanted.and_then(|wanted| wanted.present("taskIds")?.elements(NAMES_MAX));
+    ids.into_iter().flatten().filter_map(|id| id.text().map(String::from))
+}
+
 /// Bytes that the node holds for a stream with these `names`. It keeps its caller only if there are any.
 fn cost<'a>(request: &Request, caller: &Caller, names: impl Iterator<Item = &'a String>) -> usize {
     let described = [&request.meta.client_capabilities, &caller.client_info].into_iter().flatten();

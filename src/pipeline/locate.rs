@@ -2,32 +2,55 @@
 
 use std::sync::Arc;
 
+use super::batch::has_batches;
 use super::context::Inbound;
 use super::parse::Parsed;
-use super::{Pipeline, Rejected, RequestContext};
-use crate::mcp::{Era, Message, Method, RpcError, code};
+use super::{Pipeline, Rejected, RequestContext, listen};
+use crate::mcp::{Era, Message, Method, Request, Routing, RpcError, code};
 use crate::session::Session;
 use crate::util::clock;
 
-/// Where a message is served.
-pub(super) enum Location {
-    /// On this node, and in this session if it belongs to one.
-    Here(Option<Arc<Session>>),
-    /// On the node with this id, where the call waits that it continues.
-    Remote(u64),
-}
-
 impl Pipeline {
-    /// Finds the state that `parsed` needs.
+    /// The other node that must serve `parsed`, because its session, suspended call or task is there. Only
+    /// ids that a node of this cluster has made name one. A message is forwarded once at most.
+    pub(super) fn home_of(&self, parsed: &Parsed, from: &Inbound<'_>) -> Option<u64> {
+        let homes = self.homes.as_ref().filter(|_| from.entry.is_none())?;
+        match (parsed.era(), parsed.request()) {
+            (Era::Legacy, Some(Request { method: Method::Initialize, .. })) | (Era::Modern, None) => None,
+            (Era::Legacy, _) => self.home_of_session(from.context.session_id.as_deref()?),
+            (Era::Modern, Some(request)) => {
+                let of_task =
+                    |id: &str| from.snapshot.routes.home_of_task(&from.context.client.principal, id);
+                let home = match request.method.routing() {
+                    Routing::Task => of_task(&request.params.text("taskId")?),
+                    _ if request.method == Method::Listen => {
+                        listen::task_ids(request).find_map(|id| of_task(&id))
+                    }
+                    _ if !request.method.reaches_provider() => None,
+                    _ => homes.states.node_of(&request.params.text("requestState")?),
+                };
+                home.filter(|home| *home != homes.states.node())
+            }
+        }
+    }
+
+    /// The other node that has the session `id`, or the stream of HTTP with SSE.
+    #[must_use]
+    pub fn home_of_session(&self, id: &str) -> Option<u64> {
+        self.homes.as_ref().and_then(|_| self.sessions.ids().other_home(id))
+    }
+
+    /// The session of a message that this node serves, if it belongs to one.
     ///
     /// # Errors
     /// Those of [`Pipeline::session`].
-    pub(super) fn locate(&self, parsed: &Parsed, from: &Inbound<'_>) -> Result<Location, Rejected> {
+    pub(super) fn locate(
+        &self,
+        parsed: &Parsed,
+        from: &Inbound<'_>,
+    ) -> Result<Option<Arc<Session>>, Rejected> {
         if parsed.era() == Era::Modern {
-            let relay = self.relay.as_ref().filter(|_| !from.is_forwarded);
-            let call = parsed.request().filter(|request| request.method.reaches_provider());
-            let node = relay.zip(call).and_then(|(relay, request)| relay.target(request));
-            return Ok(node.map_or(Location::Here(None), Location::Remote));
+            return Ok(None);
         }
         // On a connection that stays open, a ping may precede the session, and a modern call needs none.
         let is_before_session = !from.context.has_headers() && from.context.session_id.is_none();
@@ -39,7 +62,13 @@ impl Pipeline {
             Message::Response(_) => false,
         };
         let session = (!needs_none).then(|| self.session(from.context)).transpose();
-        session.map(Location::Here).map_err(|error| parsed.reject(error))
+        match session.map_err(|error| parsed.reject(error))? {
+            // The entry node does not know the revision of the session.
+            Some(session) if from.is_in_batch && !has_batches(session.params().version.as_str()) => {
+                Err(parsed.reject(RpcError::invalid_request("the revision of this session has no batches")))
+            }
+            session => Ok(session),
+        }
     }
 
     /// The live session that the sender names.

@@ -15,6 +15,7 @@ mod context;
 mod delivery;
 mod dispatch;
 mod forward;
+mod forwarded;
 mod handshake;
 mod headers;
 mod input_requests;
@@ -41,7 +42,8 @@ use tokio_util::sync::CancellationToken;
 
 pub use context::{Connection, RequestContext, Transport};
 pub use delivery::{Events, StreamEvent};
-pub use forward::{ForwardedRequest, ForwardedResponse};
+pub use forward::Homes;
+pub use forwarded::{Action, Entry, Forwarded, Part};
 pub use output::{OutputQueue, until_written};
 pub use response::{EncodedResponse, Rejected};
 pub use snapshot::{Snapshot, Snapshots};
@@ -49,7 +51,6 @@ pub use snapshot::{Snapshot, Snapshots};
 use admit::Admission;
 use call::{PendingCall, StreamItem};
 use context::Inbound;
-use locate::Location;
 use parse::parse;
 use record::Record;
 
@@ -60,9 +61,8 @@ use crate::config::ServiceConfig;
 use crate::mcp::{Id, RawJson};
 use crate::memory::ClientMemory;
 use crate::monitor::Recorder;
-use crate::relay::Relay;
 use crate::router::{Router, Routes};
-use crate::session::{Session, Sessions, Shortage, mint};
+use crate::session::{Session, SessionIds, Sessions, Shortage};
 use crate::telemetry::Traces;
 use crate::telemetry::metrics::Metric;
 use crate::util::clock;
@@ -77,8 +77,8 @@ pub struct PipelineOptions {
     pub recorder: Arc<Recorder>,
     /// `serverInfo`, raw: at least name and version.
     pub server_info: RawJson,
-    /// The home that session ids name.
-    pub node_id: u64,
+    /// Ids of sessions, which name this node.
+    pub session_ids: SessionIds,
     /// Sections of the configuration that bound requests and sessions.
     pub config: Arc<ServiceConfig>,
     /// Whether new clients are admitted.
@@ -89,14 +89,13 @@ pub struct PipelineOptions {
     pub budget: SharedBudget,
     /// Spans of requests.
     pub traces: Traces,
-    /// Route to the calls that wait on other nodes; `None` without a cluster.
-    pub relay: Option<Relay>,
+    /// The other nodes; `None` without a cluster.
+    pub homes: Option<Homes>,
 }
 
 /// Serves messages of both eras.
 pub struct Pipeline {
     router: Arc<Router>,
-    node_id: u64,
     recorder: Arc<Recorder>,
     server_info: RawJson,
     discovered: lists::Discovered,
@@ -108,7 +107,7 @@ pub struct Pipeline {
     snapshots: Snapshots,
     budget: SharedBudget,
     traces: Traces,
-    relay: Option<Relay>,
+    homes: Option<Homes>,
 }
 
 /// Reply to what a client sent.
@@ -127,8 +126,8 @@ pub enum Reply {
     Events(Events),
     /// No response, and the call with this id is to be dropped, see [`Events::id`].
     Cancelled(Id),
-    /// A batch, or the request with this id, which waits for upstreams to start. Never on Streamable HTTP,
-    /// where it delays no other message.
+    /// A batch, or the request with this id, which waits for upstreams to start or for another node. Never on
+    /// Streamable HTTP, where it delays no other message.
     Later(Option<Id>, BoxFuture<'static, Reply>),
     /// The reply to a message above a limit, which comes after a delay. Never on Streamable HTTP either.
     Delayed(BoxFuture<'static, Reply>),
@@ -139,8 +138,7 @@ impl Pipeline {
     #[must_use]
     pub fn start(options: PipelineOptions) -> Arc<Pipeline> {
         let pipeline = Arc::new(Pipeline {
-            node_id: options.node_id,
-            sessions: Sessions::new(options.node_id, options.config.clone()),
+            sessions: Sessions::new(options.session_ids, options.config.clone()),
             memory: ClientMemory::new(&options.config),
             snapshots: options.snapshots,
             router: options.router,
@@ -152,7 +150,7 @@ impl Pipeline {
             stop: options.stop,
             budget: options.budget,
             traces: options.traces,
-            relay: options.relay,
+            homes: options.homes,
         });
         changes::follow(&pipeline);
         pipeline
@@ -165,38 +163,62 @@ impl Pipeline {
         context: &RequestContext,
         connection: Connection<'_>,
     ) -> Reply {
-        let from = Inbound { context, connection, snapshot: self.snapshot(), is_forwarded: false };
+        let from =
+            Inbound { context, connection, snapshot: self.snapshot(), entry: None, is_in_batch: false };
         let reply = match self.read_batch(&frame, context) {
             Ok(None) if let Some(later) = self.defer(&frame, &from) => later,
             Ok(None) => self.run(frame, &from).await,
             Ok(Some(members)) => {
                 drop(frame);
-                let batch = self.begin_batch(members, &from);
-                if context.has_headers() { batch.await } else { Reply::Later(None, batch) }
+                Reply::Later(None, self.begin_batch(members, &from))
             }
             Err(rejected) => Reply::Response(self.refused(&context.client, rejected)),
         };
         match admit::slowed(reply) {
-            Reply::Delayed(refusal) if context.has_headers() => refusal.await,
+            Reply::Delayed(reply) | Reply::Later(_, reply) if context.has_headers() => reply.await,
+            reply => reply,
+        }
+    }
+
+    /// Serves one message that another node has forwarded. The reply is neither `Later` nor `Delayed`.
+    pub async fn receive_forwarded(
+        self: &Arc<Self>,
+        frame: Bytes,
+        context: &RequestContext,
+        entry: Entry,
+    ) -> Reply {
+        let (connection, snapshot) = (Connection::default(), self.snapshot());
+        let from =
+            Inbound { context, connection, snapshot, entry: Some(entry), is_in_batch: entry.is_in_batch };
+        match admit::slowed(self.run(frame, &from).await) {
+            Reply::Delayed(refusal) => refusal.await,
             reply => reply,
         }
     }
 
     /// The phases. Every message passes them: of any era and transport, alone, in a batch or forwarded.
-    async fn run(self: &Arc<Self>, frame: Bytes, from: &Inbound<'_>) -> Reply {
-        let mut record = Record::begin(&self.recorder, from.is_forwarded);
+    async fn run(self: &Arc<Self>, mut frame: Bytes, from: &Inbound<'_>) -> Reply {
+        let mut record = Record::begin(&self.recorder, from.entry.is_some());
         let outcome = async {
             let admission = admit::count(from);
-            let bytes = frame.len();
-            let mut parsed = parse(frame, from.context)
+            let mut parsed = parse(frame.clone(), from.context)
                 .map_err(|invalid| admission.of_invalid(invalid, from.rates(), &from.context.client))?;
-            record.parsed(&mut parsed, from.context, &self.traces);
-            self.admit(admission, &parsed, from)?;
-            self.charge(&mut parsed, bytes, from)?;
-            let session = match self.locate(&parsed, from)? {
-                Location::Here(session) => session,
-                Location::Remote(node) => return self.forward(node, parsed, from),
-            };
+            let home = self.home_of(&parsed, from);
+            record.parsed(&mut parsed, from.context, home.is_none().then_some(&self.traces));
+            self.admit(admission, &parsed, home, from)?;
+            self.charge(&mut parsed, &mut frame, from)?;
+            if let Some(home) = home {
+                record.leave_to_home();
+                let entry = Entry { is_too_fast: admission.is_too_fast(), is_in_batch: from.is_in_batch };
+                return Ok(self.forward_message(
+                    home,
+                    (frame, parsed),
+                    entry,
+                    (from.context, from.connection),
+                ));
+            }
+            drop(frame);
+            let session = self.locate(&parsed, from)?;
             let resolved = self.resolve(&parsed, from).await?;
             record.resolved(&resolved);
             let permitted = self.authorize(&parsed, resolved, from)?;
@@ -238,12 +260,6 @@ impl Pipeline {
     #[must_use]
     pub fn rates(&self) -> CurrentRates {
         snapshot::current_rates(self.snapshots.clone())
-    }
-
-    /// A new id that names this node.
-    #[must_use]
-    pub fn mint_id(&self) -> Arc<str> {
-        mint(self.node_id)
     }
 
     /// Whether requests can be traced now.

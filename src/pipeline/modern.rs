@@ -69,7 +69,7 @@ impl Pipeline {
         let served = tokio::select! {
             biased;
             served = self.serve_in_time(&permitted, &request, &caller, &responder) => served,
-            () = lost(slot.as_deref()) => Err(Pipeline::cut_off(Some(&permitted), &request)),
+            () = lost(slot.as_deref()) => Err(Pipeline::cut_off(&permitted, &request)),
         };
         let served = served.and_then(|result| input_requests::check(result, &caller.capabilities));
         match served {

@@ -10,11 +10,11 @@ use std::task::{Context, Poll, Waker};
 use bytes::Bytes;
 use parking_lot::Mutex;
 
-use super::Pipeline;
+use super::{Pipeline, StreamEvent};
 use crate::auth::ClientKey;
 use crate::mcp::is_notification;
 use crate::memory::{Charge, Evict, MemoryBudget, Rank};
-use crate::net::{Activity, Admitted};
+use crate::net::Activity;
 use crate::telemetry::metrics::{Metric, Registry};
 
 /// Bytes that a waiting message takes beside its text.
@@ -33,7 +33,7 @@ pub struct OutputQueue {
 
 #[derive(Default)]
 struct Queued {
-    messages: VecDeque<(Bytes, Charge)>,
+    messages: VecDeque<(StreamEvent, Charge)>,
     bytes: usize,
     is_ended: bool,
     reader: Option<Waker>,
@@ -42,11 +42,11 @@ struct Queued {
 impl Pipeline {
     /// An empty queue for `client` on this connection.
     #[must_use]
-    pub fn output(&self, client: ClientKey, connection: Option<&Admitted>) -> Arc<OutputQueue> {
+    pub fn output(&self, client: ClientKey, connection: Option<&Arc<Activity>>) -> Arc<OutputQueue> {
         Arc::new(OutputQueue {
             budget: self.memory.responses.clone(),
             client,
-            connection: connection.map(|admitted| admitted.activity.clone()).unwrap_or_default(),
+            connection: connection.cloned().unwrap_or_default(),
             metrics: self.recorder.metrics().clone(),
             state: Mutex::default(),
         })
@@ -61,29 +61,43 @@ pub fn until_written(
     connection: &Arc<Activity>,
     message: Bytes,
 ) -> Bytes {
-    let lend = || budget.lend(client, message.len(), Rank::Essential, Arc::downgrade(connection) as _);
-    match (message.len() > WRITTEN_BYTES).then(lend).flatten() {
-        Some(charge) => charge.attach(message),
-        None => message,
+    match charge_large(budget, client, connection, message.len()) {
+        Ok(Some(charge)) => charge.attach(message),
+        _ => message,
     }
 }
 
+/// The connection is closed, because its client uses most memory.
+pub(super) struct Evicted;
+
+/// The charge for a message of `bytes` on its way to `client`, if it is large.
+pub(super) fn charge_large(
+    budget: &MemoryBudget,
+    client: ClientKey,
+    connection: &Arc<Activity>,
+    bytes: usize,
+) -> Result<Option<Charge>, Evicted> {
+    let lend = || budget.lend(client, bytes, Rank::Essential, Arc::downgrade(connection) as _).ok_or(Evicted);
+    (bytes > WRITTEN_BYTES).then(lend).transpose()
+}
+
 impl OutputQueue {
-    /// Adds a message, unless it is evicted at once.
-    pub fn push(self: &Arc<Self>, message: Bytes) {
+    /// Adds an event, unless it is evicted at once.
+    pub fn push(self: &Arc<Self>, event: StreamEvent) {
+        let message = event.message();
         let bytes = message.len() + MESSAGE_BYTES;
-        let charge = match is_notification(&message) {
+        let charge = match is_notification(message) {
             true => self.budget.lend(self.client, bytes, Rank::Notification, Arc::downgrade(self) as _),
             false => {
                 self.budget.lend(self.client, bytes, Rank::Essential, Arc::downgrade(&self.connection) as _)
             }
         };
         let Some(charge) = charge else {
-            return self.metrics.add(Metric::NotificationsDropped, is_notification(&message).into());
+            return self.metrics.add(Metric::NotificationsDropped, is_notification(message).into());
         };
         self.change(|queued| {
-            queued.bytes += message.len();
-            queued.messages.push_back((message, charge));
+            queued.bytes += event.message().len();
+            queued.messages.push_back((event, charge));
         });
     }
 
@@ -107,11 +121,11 @@ impl OutputQueue {
     /// The oldest message, without its charge.
     #[must_use]
     pub fn pop(&self) -> Option<Bytes> {
-        self.state.lock().pop()
+        self.state.lock().pop().map(StreamEvent::into_message)
     }
 
-    /// The same for another task than the one that adds them; `None` at the end.
-    pub(super) fn poll_pop(&self, cx: &Context<'_>) -> Poll<Option<Bytes>> {
+    /// The oldest event, for another task than the one that adds them; `None` at the end.
+    pub(super) fn poll_pop(&self, cx: &Context<'_>) -> Poll<Option<StreamEvent>> {
         let mut queued = self.state.lock();
         let message = queued.pop();
         if message.is_some() || queued.is_ended {
@@ -123,13 +137,13 @@ impl OutputQueue {
 }
 
 impl Queued {
-    fn pop(&mut self) -> Option<Bytes> {
-        let (message, _) = self.messages.pop_front()?;
-        self.bytes -= message.len();
+    fn pop(&mut self) -> Option<StreamEvent> {
+        let (event, _) = self.messages.pop_front()?;
+        self.bytes -= event.message().len();
         if self.messages.is_empty() {
             self.messages = VecDeque::new();
         }
-        Some(message)
+        Some(event)
     }
 }
 
@@ -137,9 +151,9 @@ impl Evict for OutputQueue {
     fn evict(&self, _: &'static str) {
         let queued = &mut *self.state.lock();
         let before = queued.messages.len();
-        queued.messages.retain(|(message, _)| !is_notification(message));
+        queued.messages.retain(|(event, _)| !is_notification(event.message()));
         queued.messages.shrink_to_fit();
-        queued.bytes = queued.messages.iter().map(|(message, _)| message.len()).sum();
+        queued.bytes = queued.messages.iter().map(|(event, _)| event.message().len()).sum();
         let dropped = i64::try_from(before - queued.messages.len()).unwrap_or(i64::MAX);
         self.metrics.add(Metric::NotificationsDropped, dropped);
     }
@@ -155,8 +169,9 @@ mod tests {
         let (budget, client) = (MemoryBudget::new("key", 10_000), ClientKey::Principal([1; 16]));
         let (connection, metrics, state) = Default::default();
         let output = Arc::new(OutputQueue { budget, client, connection, metrics, state });
-        output.push("result".into());
-        (0..100).for_each(|n| output.push(encode_notification("notifications/message", Some(&raw(&n)))));
+        output.push(StreamEvent::plain("result".into()));
+        let notification = |n| encode_notification("notifications/message", Some(&raw(&n)));
+        (0..100).for_each(|n| output.push(StreamEvent::plain(notification(n))));
         assert!(!output.connection.is_told() && output.metrics.total(Metric::NotificationsDropped) > 50);
         assert_eq!(output.pop().unwrap(), "result");
     }

@@ -12,10 +12,7 @@ impl Pipeline {
     /// also a request about a task, and one that continues a call.
     #[must_use]
     pub fn is_awaited(frame: &Bytes) -> bool {
-        all(frame, |message| match message {
-            Message::Request(request) => request.method == Method::Ping || continues(request),
-            message => ends_wait(message),
-        })
+        all(frame, is_awaited)
     }
 
     /// Whether `frame` has only responses to server requests, and cancellations. They begin no work, so even a
@@ -59,7 +56,16 @@ pub(super) fn continues(request: &Request) -> bool {
     request.method.is_about_task() || request.params.present("requestState").is_some()
 }
 
-fn ends_wait(message: &Message) -> bool {
+/// [`Pipeline::is_awaited`] for a message that is parsed.
+pub(super) fn is_awaited(message: &Message) -> bool {
+    match message {
+        Message::Request(request) => request.method == Method::Ping || continues(request),
+        message => ends_wait(message),
+    }
+}
+
+/// [`Pipeline::ends_wait`] for a message that is parsed.
+pub(super) fn ends_wait(message: &Message) -> bool {
     match message {
         Message::Request(_) => false,
         Message::Notification(notification) => notification.method == Method::Cancelled,

@@ -31,24 +31,31 @@ pub(super) struct Record {
 }
 
 impl Record {
-    /// A message has arrived. A forwarded one is recorded by the node of its client.
+    /// A message has arrived. The node of its client has counted a forwarded one as received.
     pub(super) fn begin(recorder: &Arc<Recorder>, is_forwarded: bool) -> Record {
-        let recorder = (!is_forwarded).then(|| recorder.clone()).inspect(|recorder| recorder.message_in());
-        let started_us = clock::monotonic_us();
+        if !is_forwarded {
+            recorder.message_in();
+        }
+        let (recorder, started_us) = (Some(recorder.clone()), clock::monotonic_us());
         Record { recorder, started_us, method: None, is_valid: false, is_in_session: false, span: None }
     }
 
-    /// Notes what the message is. A request that is traced gets its span, for those that serve it.
-    pub(super) fn parsed(&mut self, parsed: &mut Parsed, context: &RequestContext, traces: &Traces) {
+    /// Notes what the message is. With `traces`, a request gets its span, for those that serve it.
+    pub(super) fn parsed(&mut self, parsed: &mut Parsed, context: &RequestContext, traces: Option<&Traces>) {
         (self.is_valid, self.is_in_session) =
             (true, parsed.era() == Era::Legacy && context.session_id.is_some());
         let Message::Request(request) = &mut parsed.message else { return };
         self.method = Some(request.method.clone());
         // A stream that stays open has no span.
-        if traces.are_made() && self.recorder.is_some() && request.method != Method::Listen {
+        if let Some(traces) = traces.filter(|traces| traces.are_made() && request.method != Method::Listen) {
             self.span = begin_span(traces, request, parsed.revision, context);
             request.meta.span.clone_from(&self.span);
         }
+    }
+
+    /// The message is forwarded. Its home records the rest, because it knows what the name resolves to.
+    pub(super) fn leave_to_home(&mut self) {
+        self.recorder = None;
     }
 
     /// Notes the tool, prompt or resource, under the name that it is listed with.

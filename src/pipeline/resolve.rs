@@ -54,7 +54,12 @@ impl Pipeline {
             return None;
         }
         let (pipeline, frame, from) = (self.clone(), frame.clone(), from.detached());
-        let reply = Box::pin(async move { pipeline.run(frame, &from.inbound()).await });
+        let reply = Box::pin(async move {
+            match pipeline.run(frame, &from.inbound()).await {
+                Reply::Later(_, forwarded) => forwarded.await,
+                reply => reply,
+            }
+        });
         Some(Reply::Later(Some(request.id.clone()), reply))
     }
 }

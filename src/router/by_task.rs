@@ -49,9 +49,7 @@ impl Tasks {
         {
             self.memory.created.note(&owner, upstream, &upstream_id);
         }
-        role.expose(&mut members, &|upstream_id| {
-            self.memory.key.seal(Purpose::Task, &owner, upstream, upstream_id)
-        });
+        role.expose(&mut members, &|upstream_id| self.seal(&owner, index, upstream_id));
         members.to_raw()
     }
 
@@ -112,10 +110,18 @@ impl Tasks {
         Ok(())
     }
 
-    /// Index of the upstream and its own id, if `id` is sealed for this caller.
+    /// The id by which `owner` knows a task of the provider in `index`.
+    pub(super) fn seal(&self, owner: &Owner, index: usize, upstream_id: &str) -> String {
+        let key = &self.memory.key;
+        key.seal(Purpose::Task, owner, &key.name_of(&*self.providers[index]), upstream_id)
+    }
+
+    /// Index of the upstream and its own id, if `id` is sealed for this caller and this node can serve it.
     fn open(&self, caller: &Caller, id: &str) -> Option<(usize, String)> {
         let (upstream, upstream_id) = self.memory.key.open(Purpose::Task, &Owner::of(caller), id)?;
-        Some((self.index(&upstream)?, upstream_id))
+        let index =
+            self.providers.iter().position(|provider| self.memory.key.name_of(&**provider) == upstream);
+        Some((index?, upstream_id))
     }
 
     /// Index of the provider `name`.
@@ -132,10 +138,10 @@ impl Tasks {
     /// The params of a notification about `task`, with the names that this caller knows.
     pub(super) fn params_for(&self, caller: &Caller, task: &TaskName, params: &RawJson) -> RawObject {
         let mut members = params.to_object().unwrap_or_default();
-        let (owner, upstream) = (Owner::of(caller), &task.upstream);
-        let expose = |upstream_id: &str| self.memory.key.seal(Purpose::Task, &owner, upstream, upstream_id);
-        TaskIdRole::IsTask.expose(&mut members, &expose);
-        if let Some(prefix) = self.index(upstream).and_then(|index| self.providers[index].prefix()) {
+        let Some(index) = self.index(&task.upstream) else { return RawObject::new() };
+        let owner = Owner::of(caller);
+        TaskIdRole::IsTask.expose(&mut members, &|upstream_id| self.seal(&owner, index, upstream_id));
+        if let Some(prefix) = self.providers[index].prefix() {
             expose_links(prefix, &mut members);
         }
         members

@@ -5,6 +5,7 @@
 
 use std::sync::Arc;
 
+use crate::auth::Principal;
 use crate::mcp::Caller;
 
 /// One owner of tasks.
@@ -16,9 +17,13 @@ impl Owner {
     pub(super) fn of(caller: &Caller) -> Owner {
         match &caller.session {
             Some(session) => Owner::session(session.key()),
-            None if caller.principal.is_anonymous() => Owner("".into()),
-            None => Owner(format!("principal {}", caller.principal).into()),
+            None => Owner::principal(&caller.principal),
         }
+    }
+
+    /// A client without a session.
+    pub(super) fn principal(principal: &Principal) -> Owner {
+        Owner(if principal.is_anonymous() { "".into() } else { format!("principal {principal}").into() })
     }
 
     /// The legacy session `key`.

@@ -13,7 +13,8 @@ use crate::mcp::{Caller, ListKind, Method, Names, RawJson, RawObject, raw};
 
 /// The names of one provider.
 pub(super) struct ProviderNames {
-    pub(super) name: Arc<str>,
+    /// Its name in the ids of tasks.
+    pub(super) name: String,
     pub(super) prefix: Option<Arc<str>>,
     pub(super) memory: Arc<TaskMemory>,
 }

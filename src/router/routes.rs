@@ -11,8 +11,10 @@ use super::by_task::Tasks;
 use super::follow::{Followed, follow, follow_events};
 use super::merge::Merged;
 use super::names::warn_of_names;
+use super::owner::Owner;
 use super::rewrite::ProviderNames;
 use super::task_memory::TaskMemory;
+use crate::auth::Principal;
 use crate::mcp::{Caller, Catalog, Era, Event, Notification, Provider, RawJson, RawObject, TaskName};
 use crate::telemetry::metrics::Registry;
 
@@ -45,7 +47,7 @@ impl Routes {
         let legacy = follow(&providers, Era::Legacy, start_wait, &stop);
         let modern = follow(&providers, Era::Modern, start_wait, &stop);
         for provider in &providers {
-            let (name, prefix): (Arc<str>, _) = (provider.name().into(), provider.prefix().map(Arc::from));
+            let (name, prefix) = (shared.tasks.key.name_of(&**provider), provider.prefix().map(Arc::from));
             let (from, to) = (provider.events(), events.clone());
             tokio::spawn(follow_events(prefix.clone(), from, to, stop.clone()));
             provider.learn_names(Arc::new(ProviderNames { name, prefix, memory: shared.tasks.clone() }));
@@ -118,6 +120,12 @@ impl Routes {
     #[must_use]
     pub fn task(&self, caller: &Caller, id: &str) -> Option<TaskName> {
         self.tasks.name(caller, id)
+    }
+
+    /// The node whose process runs the task that a client without a session knows as `id`.
+    #[must_use]
+    pub fn home_of_task(&self, principal: &Principal, id: &str) -> Option<u64> {
+        self.tasks.memory.key.node_of(&Owner::principal(principal), id)
     }
 
     /// The params of a notification about `task` as this caller may see them.

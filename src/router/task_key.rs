@@ -12,6 +12,7 @@ use ring::aead::{Aad, CHACHA20_POLY1305, LessSafeKey, NONCE_LEN, Nonce, UnboundK
 use ring::{hkdf, hmac};
 
 use super::owner::Owner;
+use crate::mcp::Provider;
 
 /// Purpose of a seal; its name is the prefix of the seal, and the seal is bound to it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -35,7 +36,11 @@ impl Purpose {
 pub struct TaskKey {
     seal: LessSafeKey,
     nonce: hmac::Key,
+    node: u64,
 }
+
+/// Separates the name of a provider from the node that runs its process. No name has it.
+const AT_NODE: char = '@';
 
 impl TaskKey {
     /// Derives the keys from a secret of the cluster (HKDF-SHA256).
@@ -47,7 +52,24 @@ impl TaskKey {
         else {
             unreachable!("one key is short enough")
         };
-        TaskKey { seal: LessSafeKey::new(UnboundKey::from(seal)), nonce: hmac::Key::from(nonce) }
+        TaskKey { seal: LessSafeKey::new(UnboundKey::from(seal)), nonce: hmac::Key::from(nonce), node: 0 }
+    }
+
+    /// The same keys for the node with this id.
+    #[must_use]
+    pub fn on_node(self, node: u64) -> TaskKey {
+        TaskKey { node, ..self }
+    }
+
+    /// The name of `provider` in a seal. Each node has its own processes, whose tasks may have the same ids.
+    pub(super) fn name_of(&self, provider: &dyn Provider) -> String {
+        let name = provider.name();
+        if provider.is_process() { format!("{name}{AT_NODE}{}", self.node) } else { name.to_owned() }
+    }
+
+    /// The node whose process runs the task `sealed` of `owner`; `None` if every node can serve it.
+    pub(super) fn node_of(&self, owner: &Owner, sealed: &str) -> Option<u64> {
+        self.open(Purpose::Task, owner, sealed)?.0.split_once(AT_NODE)?.1.parse().ok()
     }
 
     /// Keys of this process alone.

@@ -126,9 +126,7 @@ impl Tasks {
         let name = self.providers[index].name();
         for mut task in response.read::<Vec<RawObject>>("tasks").ok().flatten().unwrap_or_default() {
             if task.text("taskId").is_some_and(|upstream_id| mine.has(name, &upstream_id)) {
-                TaskIdRole::IsTask.expose(&mut task, &|upstream_id| {
-                    self.memory.key.seal(Purpose::Task, owner, name, upstream_id)
-                });
+                TaskIdRole::IsTask.expose(&mut task, &|upstream_id| self.seal(owner, index, upstream_id));
                 page.tasks.push(task.to_raw());
             }
         }

@@ -132,10 +132,14 @@ mod tests {
     use crate::config::{self, ServiceConfig};
     use crate::mcp::LEGACY_LATEST;
     use crate::mcp::refusal::Refusal;
+    use crate::session::SessionIds;
     use crate::session::SessionParams;
 
     fn sessions(session: config::Session) -> Sessions {
-        Sessions::new(1, Arc::new(ServiceConfig { session, ..ServiceConfig::default() }))
+        Sessions::new(
+            SessionIds::new(b"", 1),
+            Arc::new(ServiceConfig { session, ..ServiceConfig::default() }),
+        )
     }
 
     fn open(sessions: &Sessions, address: &str, bytes: usize, now_ms: u64) -> Result<Arc<Session>, Refusal> {

@@ -14,7 +14,7 @@ const TAKEN_BYTES: usize = 4_096;
 const SMALL_RESULT_BYTES: usize = 2_048;
 
 /// An event's id on the wire, `<stream>-<number>`: unique in its session, and it names its stream.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, serde::Serialize, serde::Deserialize)]
 pub struct EventId {
     /// The stream; 0 is the session's own (GET).
     pub stream: u64,

@@ -244,6 +244,12 @@ impl Session {
         Ok(Reader::new(self.clone(), stream, number, start))
     }
 
+    /// The request whose response ends `stream`; `None` for the session's own.
+    #[must_use]
+    pub fn request_of(&self, stream: u64) -> Option<Id> {
+        self.state.lock().streams.request_of(stream)
+    }
+
     /// Appends to a request's stream. `last`: the stream ends with it.
     pub fn write(&self, stream: u64, kept: LoggedEvent, last: bool) {
         self.state.lock().streams.push(stream, kept, last);

@@ -65,6 +65,11 @@ impl Streams {
         Some((reader, start))
     }
 
+    /// The request whose response ends `stream`.
+    pub(super) fn request_of(&self, stream: u64) -> Option<Id> {
+        self.logs.iter().find(|log| log.stream == stream)?.request.clone()
+    }
+
     /// The stream with the response to `request`, whose connection broke, if the client sends the same
     /// request again. `hash`: of its content.
     pub(super) fn broken(&self, request: &Id, hash: impl Fn() -> u64) -> Option<u64> {

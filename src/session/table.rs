@@ -10,7 +10,7 @@ use tokio_util::task::TaskTracker;
 
 use super::account::{Account, Budget};
 use super::eviction::{Holders, Shortage};
-use super::id::{ID_LENGTH_MAX, mint};
+use super::id::{ID_LENGTH_MAX, SessionIds};
 use super::level::LevelCounts;
 use super::session::{Session, SessionParams};
 use crate::auth::{ClientKey, Principal};
@@ -24,7 +24,7 @@ type BySession = HashMap<Arc<str>, Arc<Session>>;
 
 /// All sessions of this node.
 pub struct Sessions {
-    node_id: u64,
+    ids: SessionIds,
     config: Arc<ServiceConfig>,
     shards: Box<[Shard]>,
     counts: Mutex<Counts>,
@@ -43,11 +43,11 @@ struct Counts {
 }
 
 impl Sessions {
-    /// No sessions; ids will name `node_id` as their home.
+    /// No sessions; theirs will be `ids`.
     #[must_use]
-    pub fn new(node_id: u64, config: Arc<ServiceConfig>) -> Sessions {
+    pub fn new(ids: SessionIds, config: Arc<ServiceConfig>) -> Sessions {
         Sessions {
-            node_id,
+            ids,
             budget: Budget::new(config.session.bytes_max),
             config,
             shards: (0..SHARDS).map(|_| Shard::default()).collect(),
@@ -56,6 +56,12 @@ impl Sessions {
             tasks: TaskTracker::new(),
             levels: Arc::default(),
         }
+    }
+
+    /// The ids of this node's sessions.
+    #[must_use]
+    pub fn ids(&self) -> &SessionIds {
+        &self.ids
     }
 
     /// Opens a session.
@@ -83,7 +89,7 @@ impl Sessions {
                 counts.holders.kept(ClientKey::of(&params.principal, params.address)),
             );
             let account = Account::new(self.budget.clone(), kept.clone());
-            let (id, config) = (mint(self.node_id), self.config.clone());
+            let (id, config) = (self.ids.mint(), self.config.clone());
             let shared = (self.tasks.clone(), self.levels.clone());
             let session = Arc::new(Session::new(id, params, config, account, shared, (now_ms, number)));
             counts.holders.insert(session.clone(), kept);
@@ -287,7 +293,10 @@ mod tests {
     use crate::session::{EventId, LoggedEvent};
 
     fn sessions(session: config::Session) -> Sessions {
-        Sessions::new(1, Arc::new(ServiceConfig { session, ..ServiceConfig::default() }))
+        Sessions::new(
+            SessionIds::new(b"", 1),
+            Arc::new(ServiceConfig { session, ..ServiceConfig::default() }),
+        )
     }
 
     fn sweep(sessions: &Sessions, now_ms: u64) -> Vec<Arc<Session>> {
@@ -388,7 +397,7 @@ mod tests {
     fn requests_and_subscriptions_of_a_session_are_bounded() {
         let mut config = ServiceConfig::default();
         config.limits.requests_in_flight = 1;
-        let sessions = Sessions::new(1, Arc::new(config));
+        let sessions = Sessions::new(SessionIds::new(b"", 1), Arc::new(config));
         let session = sessions.open(params("a"), 0).unwrap();
         let running = session.begin(&Id::from_number(1)).ok().unwrap();
         assert!(session.begin(&Id::from_number(1)).is_err());

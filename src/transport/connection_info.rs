@@ -2,6 +2,7 @@
 
 use crate::auth::Client;
 use crate::net::Admitted;
+use crate::pipeline::Connection;
 
 /// The sender of a request. Handlers of routes find it in the request's extensions.
 #[derive(Clone)]
@@ -10,4 +11,11 @@ pub(super) struct ConnectionInfo {
     pub(super) client: Client,
     /// `None` if the connection was refused, and may only finish calls at a node that stops.
     pub(super) connection: Option<Admitted>,
+}
+
+impl ConnectionInfo {
+    /// The connection, for a request that is the only one on it.
+    pub(super) fn connection(&self) -> Connection<'_> {
+        Connection { admitted: self.connection.as_ref(), ..Connection::default() }
+    }
 }

@@ -263,8 +263,8 @@ impl Conversation {
     }
 
     fn queue(&mut self, message: Bytes) {
-        let new = || self.pipeline.output(self.context.client.key(), Some(&self.connection));
-        self.output.get_or_insert_with(new).push(message);
+        let new = || self.pipeline.output(self.context.client.key(), Some(&self.connection.activity));
+        self.output.get_or_insert_with(new).push(StreamEvent::plain(message));
     }
 
     fn pop(&mut self) -> Option<Bytes> {

@@ -8,6 +8,7 @@ mod http;
 mod lines;
 mod link;
 mod partial;
+mod peer;
 mod proxy_header;
 mod response;
 mod response_body;

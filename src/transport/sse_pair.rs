@@ -28,12 +28,13 @@ use super::conversation::{Conversation, Pause};
 use super::link::{Link, Received};
 use super::streamable::{check_content, is_leaving, stopping};
 use super::{HttpService, response, sse};
+use crate::auth::ClientKey;
 use crate::mcp::refusal::Refusal;
 use crate::mcp::{RpcError, code};
 use crate::memory::Charge;
 use crate::monitor::NewTransport;
 use crate::net::Admitted;
-use crate::pipeline::{Pipeline, Rejected, StreamEvent, Transport};
+use crate::pipeline::{Action, Pipeline, Rejected, Reply, RequestContext, StreamEvent, Transport};
 use crate::util::queue;
 use crate::util::queue::{QueueReceiver, QueueSender};
 use crate::util::timer::Deadline;
@@ -83,7 +84,7 @@ impl Drop for SseStream {
 /// Opens a stream.
 pub(super) fn open(service: &Arc<HttpService>, info: &ConnectionInfo) -> Response {
     let Some(connection) = &info.connection else { return stopping(service) };
-    let id = service.pipeline.mint_id();
+    let id = service.pipeline.sessions().ids().mint();
     let (sender, posted) = queue::bounded(WAITING_MAX);
     service.sse_streams.0.lock().insert(id.clone(), sender);
     let ((sent, messages), (leave, leaves)) = (queue::bounded(1), oneshot::channel());
@@ -131,7 +132,7 @@ async fn converse(
     }
 }
 
-/// Takes a message for the stream that the query names.
+/// Takes a message for the stream that the query names, on this node or on another.
 ///
 /// # Errors
 /// 404 if this event stream is not open, and the errors of [`body::message`].
@@ -144,23 +145,60 @@ pub(super) async fn post(
     check_content(&parts.headers)?;
     let query = parts.uri.query().unwrap_or_default();
     let id = query.split('&').find_map(|pair| pair.strip_prefix("sessionId=")).unwrap_or_default();
-    let gone = || RpcError::new(code::SESSION_NOT_FOUND, "this event stream is not open").with_status(404);
-    let stream = service.sse_streams.0.lock().get(id).cloned().ok_or_else(gone)?;
+    let home = service.pipeline.home_of_session(id);
+    if home.is_none() && !service.sse_streams.0.lock().contains_key(id) {
+        return Err(gone().into());
+    }
     // A copy: the message outlives this request, whose buffer may be far larger.
     let message = Bytes::copy_from_slice(&body::message(service, sender, &parts.headers, body).await?);
-    if is_leaving(service, sender) && !Pipeline::is_awaited(&message) {
+    let client = sender.client.key();
+    if let Some(home) = home {
+        let charge = service.pipeline.memory().requests.reserve_awaited(client, message.len());
+        let message = charge.ok_or(RpcError::from(Refusal::ClientMemoryFull))?.attach(message);
+        let context = RequestContext {
+            transport: Transport::Sse,
+            client: sender.client.clone(),
+            session_id: Some(id.to_owned()),
+            takes_stream: false,
+            headers: Vec::new(),
+        };
+        let reply =
+            service.pipeline.forward(home, (Action::PostBesideSse, message), &context, sender.connection());
+        if let Reply::Response(refusal) = reply.await {
+            return Ok(response::json(refusal, service.jitter()));
+        }
+    } else if is_leaving(service, sender) && !Pipeline::is_awaited(&message) {
         return Ok(stopping(service));
+    } else {
+        deliver(service, id, client, message).await?;
     }
+    Ok(response::empty(StatusCode::ACCEPTED))
+}
+
+/// Passes a `message` of `client` to the conversation of this node's stream `id`.
+///
+/// # Errors
+/// 404 if this event stream is not open; a refusal if the client has its share of the memory.
+pub(super) async fn deliver(
+    service: &HttpService,
+    id: &str,
+    client: ClientKey,
+    message: Bytes,
+) -> Result<(), Rejected> {
+    let stream = service.sse_streams.0.lock().get(id).cloned().ok_or_else(gone)?;
     // While the client has its share, the pipeline decides: a response to a server request must pass.
-    let (budget, client) = (&service.pipeline.memory().requests, sender.client.key());
+    let budget = &service.pipeline.memory().requests;
     let charge = budget.reserve(client, message.len());
     let is_sent = match charge {
         Some(_) => stream.send((message, charge)).await,
         None if stream.try_send((message, None)) => true,
         None => return Err(RpcError::from(Refusal::ClientMemoryFull).into()),
     };
-    is_sent.then_some(()).ok_or_else(gone)?;
-    Ok(response::empty(StatusCode::ACCEPTED))
+    Ok(is_sent.then_some(()).ok_or_else(gone)?)
+}
+
+fn gone() -> RpcError {
+    RpcError::new(code::SESSION_NOT_FOUND, "this event stream is not open").with_status(404)
 }
 
 impl SseStream {

@@ -7,6 +7,7 @@ use std::sync::Arc;
 
 use axum::body::Body;
 use axum::response::Response;
+use bytes::Bytes;
 use http::request::Parts;
 use http::{HeaderMap, HeaderValue, Request, StatusCode, header};
 use smol_str::SmolStr;
@@ -19,7 +20,7 @@ use super::{HttpService, sse, sse_pair};
 use crate::auth::host_check::OriginError;
 use crate::mcp::refusal::Refusal;
 use crate::mcp::{Era, RpcError};
-use crate::pipeline::{Connection, EncodedResponse, Pipeline, Rejected, Reply, RequestContext, Transport};
+use crate::pipeline::{Action, EncodedResponse, Pipeline, Rejected, Reply, RequestContext, Transport};
 use crate::util::clock;
 
 const METHODS: &str = "GET, POST, DELETE, OPTIONS";
@@ -37,8 +38,8 @@ pub(super) async fn handle(
         match parts.method {
             http::Method::OPTIONS => Ok(preflight(&parts.headers)),
             http::Method::POST => post(service, sender, &parts, body).await,
-            http::Method::GET => get(service, sender, &parts),
-            http::Method::DELETE => delete(service, sender, &parts),
+            http::Method::GET => get(service, sender, &parts).await,
+            http::Method::DELETE => delete(service, sender, &parts).await,
             _ => Ok(not_allowed(METHODS)),
         }
     };
@@ -57,10 +58,11 @@ pub(super) async fn guard<F: Future<Output = Result<Response, Rejected>>>(
         Err(foreign) => return refuse_origin(service, &foreign),
     };
     let is_new = matches!(parts.method, http::Method::POST | http::Method::GET);
-    let responded = match is_new && is_leaving(service, sender) && !may_continue(parts) {
-        true => Ok(stopping(service)),
-        false => serve().await,
-    };
+    let responded =
+        match is_new && is_leaving(service, sender) && !may_continue(parts) && !is_foreign(service, parts) {
+            true => Ok(stopping(service)),
+            false => serve().await,
+        };
     let mut response = match responded {
         Ok(response) => response,
         Err(refused) => {
@@ -90,6 +92,13 @@ fn may_continue(parts: &Parts) -> bool {
     parts.method == http::Method::POST || has(SESSION_ID.as_str()) && has("last-event-id")
 }
 
+/// Whether a request names a session of another node. A node that stops still forwards it, because the session
+/// lives on, and a refusal would end it for many clients.
+fn is_foreign(service: &HttpService, parts: &Parts) -> bool {
+    let id = parts.headers.get(SESSION_ID).and_then(|id| id.to_str().ok());
+    id.is_some_and(|id| service.pipeline.home_of_session(id).is_some())
+}
+
 /// Whether a request brings a message to a session.
 pub(super) fn is_in_session(parts: &Parts) -> bool {
     let is_posted = parts.method == http::Method::POST && parts.uri.path().starts_with("/mcp");
@@ -106,7 +115,7 @@ async fn post(
     let form = ResponseForm::of(&parts.headers)
         .ok_or_else(|| not_acceptable("Accept must list application/json and text/event-stream"))?;
     let body = body::message(service, sender, &parts.headers, body).await?;
-    if is_leaving(service, sender) && !Pipeline::is_awaited(&body) {
+    if is_leaving(service, sender) && !Pipeline::is_awaited(&body) && !is_foreign(service, parts) {
         return Ok(stopping(service));
     }
     let context = context(service, sender, &parts.headers, form != ResponseForm::JsonOnly);
@@ -117,8 +126,7 @@ async fn post(
         }
         form => form,
     };
-    let connection = Connection { admitted: sender.connection.as_ref(), ..Connection::default() };
-    Ok(match service.pipeline.receive(body, &context, connection).await {
+    Ok(match service.pipeline.receive(body, &context, sender.connection()).await {
         Reply::Nothing | Reply::Cancelled(_) => response::empty(StatusCode::ACCEPTED),
         Reply::Later(..) | Reply::Delayed(_) => unreachable!("a request by Streamable HTTP waits in place"),
         Reply::Response(outcome) => response_form::complete(service, outcome, form),
@@ -141,10 +149,8 @@ async fn post(
             if form == ResponseForm::JsonOnly {
                 return Ok(response_form::complete(service, events.result().await, form));
             }
-            match events
-                .soon(|| service.pipeline.output(sender.client.key(), sender.connection.as_ref()))
-                .await
-            {
+            let connection = sender.connection.as_ref().map(|admitted| &admitted.activity);
+            match events.soon(|| service.pipeline.output(sender.client.key(), connection)).await {
                 Some(outcome) => response_form::complete(service, outcome, form),
                 None => sse::response(events, service.config.http.sse_keepalive_ms),
             }
@@ -152,7 +158,11 @@ async fn post(
     })
 }
 
-fn get(service: &Arc<HttpService>, sender: &ConnectionInfo, parts: &Parts) -> Result<Response, Rejected> {
+async fn get(
+    service: &Arc<HttpService>,
+    sender: &ConnectionInfo,
+    parts: &Parts,
+) -> Result<Response, Rejected> {
     let context = context(service, sender, &parts.headers, true);
     if context.era()? == Era::Modern {
         return Ok(not_allowed("POST, OPTIONS"));
@@ -161,17 +171,43 @@ fn get(service: &Arc<HttpService>, sender: &ConnectionInfo, parts: &Parts) -> Re
         return Err(not_acceptable("Accept must list text/event-stream").into());
     }
     let last_event_id = parts.headers.get("last-event-id").map(|id| id.to_str().unwrap_or("?"));
+    let action = || Action::OpenStream(last_event_id.map(ToOwned::to_owned));
+    if let Some(response) = at_home(service, sender, &context, action).await {
+        return Ok(response);
+    }
     let events = service.pipeline.open_stream(&context, last_event_id)?;
     Ok(sse::response(events, service.config.http.sse_keepalive_ms))
 }
 
-fn delete(service: &Arc<HttpService>, sender: &ConnectionInfo, parts: &Parts) -> Result<Response, Rejected> {
+async fn delete(
+    service: &Arc<HttpService>,
+    sender: &ConnectionInfo,
+    parts: &Parts,
+) -> Result<Response, Rejected> {
     let context = context(service, sender, &parts.headers, true);
     if context.era()? == Era::Modern {
         return Ok(not_allowed("POST, OPTIONS"));
     }
+    if let Some(response) = at_home(service, sender, &context, || Action::EndSession).await {
+        return Ok(response);
+    }
     service.pipeline.end_session(&context)?;
     Ok(response::empty(StatusCode::NO_CONTENT))
+}
+
+/// The response of the session's home to a GET or DELETE; `None` unless that is another node.
+async fn at_home(
+    service: &HttpService,
+    sender: &ConnectionInfo,
+    context: &RequestContext,
+    action: impl FnOnce() -> Action,
+) -> Option<Response> {
+    let home = service.pipeline.home_of_session(context.session_id.as_deref()?)?;
+    Some(match service.pipeline.forward(home, (action(), Bytes::new()), context, sender.connection()).await {
+        Reply::Events(events) => sse::response(events, service.config.http.sse_keepalive_ms),
+        Reply::Response(refusal) => response::json(refusal, service.jitter()),
+        _ => response::empty(StatusCode::NO_CONTENT),
+    })
 }
 
 fn context(
@@ -246,6 +282,7 @@ pub(super) fn stopping(service: &HttpService) -> Response {
 }
 
 fn refuse_origin(service: &HttpService, foreign: &OriginError) -> Response {
+    service.host_check.log_once(foreign);
     service.pipeline.recorder().refused(match foreign {
         OriginError::NoHost | OriginError::Host(_) => "foreign_host",
         OriginError::Origin(_) => "foreign_origin",

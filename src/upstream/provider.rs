@@ -233,6 +233,10 @@ impl Provider for UpstreamProvider {
         self.connections.state.visibility.hides(kind, upstream_name).is_some()
     }
 
+    fn is_process(&self) -> bool {
+        self.connections.connector.starts_process()
+    }
+
     fn resumes(&self, request: &Request) -> bool {
         self.connections.suspended.state_in(request).is_some()
     }

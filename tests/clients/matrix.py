@@ -2,7 +2,7 @@
 """Client libraries from PyPI against a node with real servers behind it: a table of what works.
 
 usage: tests/clients/matrix.py [LIBRARY ...]        all, or those of the list: python3 tests/clients/matrix.py --list
-Environments are made below target/clients and kept. Needs a built node (cargo build, or ERLMCP_BIN). Exit code 1 if anything
+Environments are made below target/clients and kept. Needs the built programs (cargo build --workspace). Exit code 1 if anything
 differs from what is expected; what a session of the older revisions meets when its node restarts is expected as it is today.
 """
 
@@ -16,7 +16,7 @@ from pathlib import Path
 ROOT = Path(__file__).resolve().parents[2]
 sys.path.insert(0, str(ROOT / "tests" / "e2e"))
 
-from node import Node, free_port_base, request, wait_for  # noqa: E402
+from node import Node, free_port_base, program, request, wait_for  # noqa: E402
 
 # What the next call after a restart of the node gives.
 TERMINATED, GOES_ON = "Session terminated", "well"
@@ -64,13 +64,6 @@ def environment(name, packages):
     return place / "bin" / "python"
 
 
-def rust_client():
-    """The program of the official Rust SDK, built if necessary."""
-    manifest, target = Path(__file__).with_name("rmcp") / "Cargo.toml", ROOT / "target" / "clients" / "rmcp"
-    subprocess.run(["cargo", "build", "--quiet", "--manifest-path", manifest, "--target-dir", target], check=True)
-    return target / "debug" / "rmcp-client"
-
-
 def upstream(name, command, *args):
     return f'[[upstream]]\nname = "{name}"\ncommand = "{command}"\nargs = {json.dumps([str(arg) for arg in args])}\n'
 
@@ -113,7 +106,7 @@ def try_library(name, node, python=None):
     packages, way, after_restart = LIBRARIES[name]
     python = python or (environment(name, packages) if packages else sys.executable)
     story = [python, Path(__file__).with_name("story.py"), way, f"{node.url}/mcp"]
-    env = {**os.environ, "RMCP_CLIENT": str(rust_client())} if way.startswith("rmcp") else None
+    env = {**os.environ, "RMCP_CLIENT": str(program("rmcp-client"))} if way.startswith("rmcp") else None
     process = subprocess.Popen(story, stdin=subprocess.PIPE, stdout=subprocess.PIPE, stderr=subprocess.PIPE, text=True, env=env)
     steps, wrong = {}, []
     for line in process.stdout:

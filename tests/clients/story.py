@@ -98,7 +98,8 @@ async def rmcp(url, mode):
     async def read():
         while line := await program.stdout.readline():
             answer = json.loads(line)
-            answers.pop(answer["id"]).set_result(answer)
+            if "id" in answer:
+                answers.pop(answer["id"]).set_result(answer)
 
     async def ask(order):
         number = ask.last = ask.last + 1

@@ -1,4 +1,7 @@
-"""The official conformance suite, against the fixture server directly and through a node of a cluster."""
+"""The official conformance suite, against the fixture server directly and through a node that translates between the eras.
+
+test_load_balancer.py runs all of it through four nodes.
+"""
 
 import contextlib
 import functools
@@ -99,12 +102,6 @@ def test_the_fixture_server_conforms(fixture_url, name, tmp_path):
     expect_all(name, fixture_url, tmp_path / "out")
 
 
-@pytest.fixture(scope="module")
-def member_url(fixture_url, tmp_path_factory):
-    with member_before(fixture_url, tmp_path_factory.mktemp("cluster")) as url:
-        yield url
-
-
 @contextlib.contextmanager
 def member_before(fixture_url, directory):
     """A follower of a cluster with the fixture as its upstream. All nodes are equal, so one stands for all."""
@@ -115,11 +112,6 @@ def member_before(fixture_url, directory):
         follower = 3 - wait_for("a leader", cluster.leader)
         wait_for("the fixture's tools", lambda: "test_simple_text" in tool_names(cluster.url(follower)))
         yield cluster.url(follower)
-
-
-@pytest.mark.parametrize("name", SUITES)
-def test_a_node_of_a_cluster_conforms_in_front_of_the_fixture(member_url, name, tmp_path):
-    expect_all(name, f"{member_url}/mcp", tmp_path / "out")
 
 
 @pytest.mark.parametrize("revision, upstream_era, least", [("2025-11-25", "modern", 60), ("2026-07-28", "legacy", 90)])

@@ -58,7 +58,7 @@ def test_a_client_responds_at_another_node_than_the_one_that_asked(new_cluster, 
     message = json.loads(body)
     message["params"] |= {"requestState": asked["requestState"], "inputResponses": {}}
     answer = json.loads(request(f"{cluster.url(1)}/mcp", message, headers)[2])
-    assert answer["error"]["code"] == -32602 and "not valid or has expired" in answer["error"]["message"], answer
+    assert answer["error"]["data"] == {"node": 2, "mayHaveRun": False}, answer
 
 
 @pytest.mark.parametrize("entry", [2, 1], ids=["at that node", "at another node"])
@@ -75,25 +75,6 @@ def test_a_node_that_stops_waits_for_the_response_to_a_suspended_call(entry, new
     result = send(cluster.url(entry), "old__ask", {}, requestState=asked["requestState"], inputResponses=answers)
     assert result["answered"]["content"]["name"] == "Ada"
     wait_for("node 2 has stopped", lambda: not os.path.exists(f"/proc/{pid}") or is_zombie(pid))
-
-
-def test_forged_states_are_not_forwarded_and_a_replayed_one_meets_a_limit(new_cluster, tmp_path):
-    upstream = f'command = "{sys.executable}"\nargs = ["{FAKE}", "--eras", "legacy"]\n[limits]\nforwards_per_second = 1'
-    cluster = new_cluster(config=config(tmp_path, upstream))
-    cluster.script("start")
-    for node in (1, 2):
-        wait_for(f"the upstream of node {node}", lambda node=node: "old__ask" in str(request_tools(cluster.url(node))))
-    state = send(cluster.url(2), "old__ask", {})["requestState"]
-
-    def errors(state):
-        body, headers = tool_request("old__ask", {"other": "arguments"})
-        message = json.loads(body)
-        message["params"] |= {"requestState": state, "inputResponses": {}}
-        return [json.loads(request(f"{cluster.url(1)}/mcp", message, headers)[2])["error"] for _ in range(30)]
-
-    prefix, node, _, tag = state.split(".")
-    assert {error["code"] for error in errors(f"{prefix}.{node}.{'0' * 40}.{tag}")} == {-32602}, "none counts as forwarded"
-    assert any(error["code"] == 42922 and "limits.forwards_per_second" in error["message"] for error in errors(state))
 
 
 def request_tools(url):

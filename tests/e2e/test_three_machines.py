@@ -114,7 +114,7 @@ def test_the_commands_of_the_page_form_a_cluster_add_a_machine_and_replace_a_los
         machines.lose(2)
         for machine, other in ((1, 3), (3, 4), (4, 1)):
             # Each of the others can be reached by its address, and serves.
-            ready = lambda machine=machine, other=other: machines.run(machine, f"curl -fs http://{MACHINES[other]}:8080/readyz") == "ready\n"
+            ready = lambda machine=machine, other=other: machines.run(machine, f"curl -fs http://{MACHINES[other]}:9300/readyz") == "ready\n"
             wait_for(f"machine {other} is ready", ready, every=0.3)
             wait_for("another machine leads", lambda machine=machine: status(machine)["leader"] in (1, 3, 4), every=0.3)
         shutil.rmtree(tmp_path / MACHINES[2] / "data")

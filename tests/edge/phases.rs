@@ -3,7 +3,7 @@
 
 use erlmcp::auth;
 use erlmcp::mcp::{Era, METHOD_NAMES, Method, raw};
-use erlmcp::pipeline::{self, ForwardedRequest, RequestContext};
+use erlmcp::pipeline::{self, Entry, Reply, RequestContext};
 use erlmcp::telemetry::metrics::Metric;
 use serde_json::{Value, json};
 
@@ -75,7 +75,7 @@ async fn every_method_is_authorized_and_recorded_once_in_each_era_and_transport_
 }
 
 #[tokio::test]
-async fn a_forwarded_call_is_authorized_where_it_is_served_and_not_recorded_again() {
+async fn a_forwarded_call_is_authorized_and_recorded_at_its_home_but_not_counted_as_received_again() {
     let server = Server::start().await;
     let context = RequestContext {
         transport: pipeline::Transport::Tcp,
@@ -84,9 +84,13 @@ async fn a_forwarded_call_is_authorized_where_it_is_served_and_not_recorded_agai
         takes_stream: true,
         headers: Vec::new(),
     };
-    let sent = raw(&ForwardedRequest { context, message: raw(&message(&Method::ToolsCall, Era::Modern)) });
-    let received: ForwardedRequest = serde_json::from_str(sent.get()).unwrap();
-    assert_eq!(received.context.client.principal, "ada".into());
-    let response = server.edge.pipeline().clone().receive_forwarded(received).await.unwrap();
-    assert_eq!((response.error_code, server.fake.served(), counts(&server)), (None, 1, [0, 1, 0]));
+    let context: RequestContext = serde_json::from_str(raw(&context).get()).unwrap();
+    assert_eq!(context.client.principal, "ada".into());
+    let call = raw(&message(&Method::ToolsCall, Era::Modern)).into_bytes();
+    let reply = server.edge.pipeline().receive_forwarded(call, &context, Entry::default()).await;
+    let Reply::Events(events) = reply else { panic!("it is no call") };
+    assert_eq!(
+        (events.result().await.error_code, server.fake.served(), counts(&server)),
+        (None, 1, [0, 1, 1])
+    );
 }

@@ -88,14 +88,14 @@ impl Server {
             budget = SharedBudget::of_cluster(&gate);
         }
         let pipeline = Pipeline::start(PipelineOptions {
-            relay: None,
+            homes: None,
             traces: Traces::default(),
             budget,
             snapshots: tokio::sync::watch::channel(Snapshot::new(router.routes(), &config)).1,
             router,
             recorder: recorder.clone(),
             server_info: raw(&json!({ "name": "test", "version": "1" })),
-            node_id: 7,
+            session_ids: erlmcp::session::SessionIds::new(b"secret", 7),
             config: config.clone(),
             drain: ending.state.clone(),
             stop: stop.clone(),

@@ -13,7 +13,6 @@ const ROWS: &[&[&str]] = &[
     &["cluster"],
     &["transport", "admin"],
     &["pipeline"],
-    &["relay"],
     &["net", "router", "upstream"],
     &["admission", "session", "monitor"],
     &["api", "mcp"],

@@ -1,7 +1,7 @@
 """An MCP server of both eras that serves many calls at once, so that no client waits for another here. Standard library only.
 
-usage: fake_busy.py [--http PORT] [--marks FILE]
-Without --http it speaks stdio. Over HTTP, the path /legacy knows only the legacy era.
+usage: fake_busy.py [--http PORT] [--marks FILE] [--legacy]
+Without --http it speaks stdio, with --legacy only that era. Over HTTP, the path /legacy knows only the legacy era.
 --marks: the argument `by` of a call is appended to this file when the call arrives, and again with "end " before it at its end.
 """
 import argparse
@@ -18,6 +18,7 @@ import time
 parser = argparse.ArgumentParser()
 parser.add_argument("--http", type=int)
 parser.add_argument("--marks", default=os.devnull)
+parser.add_argument("--legacy", action="store_true")
 options = parser.parse_args()
 MARKS = open(options.marks, "ab", buffering=0)
 MODERN = "io.modelcontextprotocol/protocolVersion"
@@ -77,6 +78,11 @@ def serve(message, peer, eras):
         while not answered.wait(0.5):
             if not peer.wait(0):
                 return
+        if arguments.get("then_wait"):
+            peer.tell(encode(method="notifications/progress", params={"progressToken": meta["progressToken"], "progress": 1}))
+            # It responds to its cancellation, so that the node knows to whom the next input request belongs.
+            peer.wait(600)
+            peer.cancelled.clear()
         done()
     elif tool == "flood":
         text = "y" * arguments["bytes"]
@@ -119,7 +125,7 @@ class Pipe:
         threading.Thread(target=self.run, args=(message,), daemon=True).start()
 
     def run(self, message):
-        take(message, self)
+        take(message, self, ["legacy"] if options.legacy else ["legacy", "modern"])
         self.running.pop(message["id"], None)
 
     def send(self, parts, arguments):

@@ -59,13 +59,13 @@ impl Node {
             router,
             recorder: Arc::default(),
             server_info: raw(&json!({ "name": "test", "version": "1" })),
-            node_id: 1,
+            session_ids: erlmcp::session::SessionIds::new(b"secret", 1),
             config: Arc::new(config),
             drain: Default::default(),
             stop: stop.clone(),
             budget: Default::default(),
             traces: Default::default(),
-            relay: None,
+            homes: None,
         });
         Node { pipeline, a, upstreams, ids: AtomicU64::new(0), _stop: stop.drop_guard() }
     }

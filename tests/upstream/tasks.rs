@@ -41,13 +41,13 @@ impl Node {
         let router = Router::start(vec![provider], std::time::Duration::ZERO, key, Arc::default(), &stop);
         let pipeline = Pipeline::start(PipelineOptions {
             traces: Default::default(),
-            relay: None,
+            homes: None,
             budget: SharedBudget::default(),
             snapshots: tokio::sync::watch::channel(Snapshot::new(router.routes(), &config)).1,
             router,
             recorder: recorder.clone(),
             server_info: raw(&json!({ "name": "test", "version": "1" })),
-            node_id: 7,
+            session_ids: erlmcp::session::SessionIds::new(b"secret", 7),
             config: config.clone(),
             drain: DrainState::default(),
             stop: stop.clone(),

@@ -1,7 +1,7 @@
 //! Requests to other nodes, over HTTP/1.1 inside TLS, with kept connections.
 //!
 //! Each [`PeerChannel`] has its own connections, so a heartbeat never waits behind a snapshot. Callers set
-//! the time limit of every request. Independent of Raft: sessions are relayed over it too.
+//! the time limit of every request. Independent of Raft.
 
 use std::collections::HashSet;
 use std::error::Error as _;
@@ -26,13 +26,8 @@ use crate::links::Links;
 use crate::node_tag::NodeTag;
 use crate::tls::CONNECT_TIME;
 
-/// Path of the requests that a node relays for its clients.
-pub const RELAYED: &str = "/peer/v1/calls";
-
 /// The largest response that is read: a snapshot's acknowledgement or a list of members is far below.
 const RESPONSE_BYTES_MAX: usize = 1024 * 1024;
-/// The longest response to a client's message.
-const RELAYED_BYTES_MAX: usize = 64 * 1024 * 1024;
 
 /// Idle connections kept for one address and channel.
 const IDLE_MAX: usize = 8;
@@ -51,8 +46,6 @@ pub enum PeerChannel {
     Snapshot,
     /// Commands, joining and operators' requests.
     Control,
-    /// Clients' messages.
-    Relay,
 }
 
 /// Target of a request.
@@ -80,8 +73,8 @@ type Pool = Client<Connector, Full<Bytes>>;
 /// Sends requests to other nodes. Cheap to clone.
 #[derive(Clone)]
 pub struct PeerClient {
-    auth: PeerAuth,
-    lanes: Arc<[Pool; 5]>,
+    pub(crate) auth: PeerAuth,
+    lanes: Arc<[Pool; 4]>,
     /// Addresses with a heartbeat that goes on after its timeout.
     late: Arc<Mutex<HashSet<String>>>,
 }
@@ -195,8 +188,7 @@ impl PeerClient {
             of_connector.cloned().unwrap_or_else(|| lost(address, with_causes(&error)))
         })?;
         let (head, body) = response.into_parts();
-        let bytes_max = if channel == PeerChannel::Relay { RELAYED_BYTES_MAX } else { RESPONSE_BYTES_MAX };
-        let body = read_response(address, body, bytes_max).await?;
+        let body = read_response(address, body).await?;
         if head.status.is_success() {
             Ok(body)
         } else {
@@ -213,11 +205,11 @@ fn pool(auth: &PeerAuth) -> Pool {
         .build(Connector(auth.clone()))
 }
 
-async fn read_response(address: &str, body: Incoming, bytes_max: usize) -> Result<Bytes, PeerError> {
-    match Limited::new(body, bytes_max).collect().await {
+async fn read_response(address: &str, body: Incoming) -> Result<Bytes, PeerError> {
+    match Limited::new(body, RESPONSE_BYTES_MAX).collect().await {
         Ok(whole) => Ok(whole.to_bytes()),
         Err(error) if error.is::<LengthLimitError>() => {
-            Err(lost(address, format!("the response has more than {bytes_max} bytes")))
+            Err(lost(address, format!("the response has more than {RESPONSE_BYTES_MAX} bytes")))
         }
         Err(error) => Err(lost(address, error.to_string())),
     }

@@ -9,6 +9,7 @@ mod client;
 mod clock;
 mod connector;
 mod error;
+mod frame;
 mod link_key;
 mod links;
 mod node_tag;
@@ -19,15 +20,22 @@ mod server;
 #[cfg(test)]
 mod server_tests;
 mod stranger;
+mod stream_pool;
+mod stream_service;
+#[cfg(test)]
+mod stream_tests;
 mod tls;
 mod unauthenticated;
 
 pub use auth::{PeerAuth, TurnedAway};
-pub use client::{PeerChannel, PeerClient, RELAYED, Target};
+pub use client::{PeerChannel, PeerClient, Target};
 pub use clock::{PeerClock, millis};
 pub use error::{LeaderHint, PeerError, PeerRefusal, unreachable};
+pub use frame::{Frame, StreamError};
 pub use links::Links;
 pub use node_tag::NodeTag;
 pub use private_file::create_private_file;
 pub use secret::{ClusterSecret, SecretError};
 pub use server::{PeerReply, PeerRequest, PeerRoutes, PeerServer, to_body};
+pub use stream_pool::{LinkReport, ResponseFrames, StreamPool};
+pub use stream_service::{FrameWriter, StreamService};

@@ -32,11 +32,12 @@ use crate::auth::PeerAuth;
 use crate::error::PeerRefusal;
 use crate::node_tag::NodeTag;
 use crate::stranger::{Stranger, StrangerLog};
+use crate::stream_service::StreamService;
 use crate::tls::Protocol;
 use crate::unauthenticated::Unauthenticated;
 
-/// Authenticated connections at the same time: five channels with 8 connections from each of 63 peers, and
-/// room for bursts.
+/// Authenticated connections at the same time: four channels with 8 connections and 16 for forwarded requests
+/// from each of 63 peers, and room for bursts.
 const CONNECTIONS_MAX: usize = 4_096;
 
 /// Time within which a connection must send its next headers. Longer than clients keep an idle connection, so
@@ -60,7 +61,7 @@ const PLAIN_HTTP_RESPONSE: &str = "HTTP/1.1 400 Bad Request\r\ncontent-type: tex
     connection: close\r\n\r\n\
     This is the peer port of an erlmcp node, and it accepts only TLS from other nodes of its cluster.\n";
 
-/// A peer's request with its body. Mounted routers find it as an `Extension`.
+/// A peer's request with its body.
 #[derive(Debug, Clone)]
 pub struct PeerRequest {
     /// Node that sent it.
@@ -99,28 +100,34 @@ impl IntoResponse for PeerRefusal {
 pub struct PeerRoutes {
     router: Router,
     limits: Vec<(String, usize)>,
+    streams: Option<StreamService>,
 }
 
 impl PeerRoutes {
     /// Serves POST on `path` with bodies of up to `bytes_max`. The handler gets a clone of `state`.
     #[must_use]
-    pub fn post<S, F>(self, path: &str, bytes_max: usize, state: &S, handler: fn(S, PeerRequest) -> F) -> Self
+    pub fn post<S, F>(
+        mut self,
+        path: &str,
+        bytes_max: usize,
+        state: &S,
+        handler: fn(S, PeerRequest) -> F,
+    ) -> Self
     where
         S: Clone + Send + Sync + 'static,
         F: Future<Output = PeerReply> + Send + 'static,
     {
         let as_json = |body| ([(CONTENT_TYPE, "application/json")], body);
         let serve = move |State(state), Extension(request)| handler(state, request).map_ok(as_json);
-        self.mount(path, bytes_max, Router::new().route(path, post(serve)).with_state(state.clone()))
+        self.router = self.router.merge(Router::new().route(path, post(serve)).with_state(state.clone()));
+        self.limits.push((path.to_owned(), bytes_max));
+        self
     }
 
-    /// Mounts further routes, which may stream their responses, with bodies of up to `body_bytes_max` for
-    /// every path that begins with `prefix`.
+    /// Lets `service` serve the HTTP/2 connections.
     #[must_use]
-    pub fn mount(mut self, prefix: &str, body_bytes_max: usize, router: Router) -> Self {
-        self.limits.push((prefix.to_owned(), body_bytes_max));
-        self.router = self.router.merge(router);
-        self
+    pub fn streams(self, service: StreamService) -> Self {
+        Self { streams: Some(service), ..self }
     }
 }
 
@@ -128,6 +135,7 @@ impl PeerRoutes {
 struct Port {
     auth: PeerAuth,
     limits: Vec<(String, usize)>,
+    streams: Option<StreamService>,
     unauthenticated: Unauthenticated,
     strangers: StrangerLog,
     slots: Semaphore,
@@ -178,8 +186,7 @@ impl Port {
     }
 
     fn body_bytes_max(&self, path: &str) -> usize {
-        let fitting = self.limits.iter().filter(|(prefix, _)| path.starts_with(prefix.as_str()));
-        fitting.max_by_key(|(prefix, _)| prefix.len()).map_or(0, |(_, max)| *max)
+        self.limits.iter().find(|(known, _)| known == path).map_or(0, |(_, max)| *max)
     }
 }
 
@@ -207,8 +214,8 @@ async fn pass(State(port): State<Arc<Port>>, request: Request, next: Next) -> Re
         return Err(too_large());
     };
     port.auth.links.note_request(from.id, port.auth.clock.uptime_ms());
-    head.extensions.insert(PeerRequest { from, body: body.clone() });
-    Ok(next.run(Request::from_parts(head, Body::from(body))).await)
+    head.extensions.insert(PeerRequest { from, body });
+    Ok(next.run(Request::from_parts(head, Body::empty())).await)
 }
 
 /// The running peer port.
@@ -236,6 +243,7 @@ impl PeerServer {
         let port = Arc::new(Port {
             auth,
             limits: routes.limits,
+            streams: routes.streams,
             unauthenticated: Unauthenticated::default(),
             strangers: StrangerLog::default(),
             slots,
@@ -296,9 +304,10 @@ async fn converse(
     let authenticated = closing.run_until_cancelled(port.authenticate(stream, from)).await;
     let Some((stream, protocol)) = authenticated.flatten() else { return };
     let Ok(_slot) = port.slots.try_acquire() else { return };
-    match protocol {
-        Protocol::Http1 => serve_http1(stream, router, &closing).await,
-        Protocol::Http2 => drop(stream),
+    match (protocol, &port.streams) {
+        (Protocol::Http1, _) => serve_http1(stream, router, &closing).await,
+        (Protocol::Http2, Some(service)) => service.run(stream, port.auth.clone(), closing).await,
+        (Protocol::Http2, None) => {}
     }
 }
 

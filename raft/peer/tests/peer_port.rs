@@ -32,13 +32,8 @@ fn auth(id: u64, secret: &str) -> PeerAuth {
 /// A server of node 2 that answers `/echo` with the sender's id and the body's length, and its target.
 fn serve() -> (PeerServer, Target) {
     let echo = |(), request: PeerRequest| async move { Ok(to_body(&(request.from.id, request.body.len()))) };
-    let stream = axum::Router::new().route(
-        "/relay/{what}",
-        axum::routing::post(|request: axum::Extension<PeerRequest>, body: String| async move {
-            format!("{} from {}", body.to_uppercase(), request.from.id)
-        }),
-    );
-    let routes = PeerRoutes::default().post("/echo", 10, &(), echo).mount("/relay/", 1_000, stream);
+    let shout = |(), request: PeerRequest| async move { Ok(Bytes::from(request.body.to_ascii_uppercase())) };
+    let routes = PeerRoutes::default().post("/echo", 10, &(), echo).post("/tool-name", 1_000, &(), shout);
     let listener = TcpListener::bind("127.0.0.1:0").unwrap();
     let server = PeerServer::start(listener, auth(2, SECRET), routes).unwrap();
     let target = Target { address: server.address().to_string(), node: Some(tag(2)) };
@@ -97,11 +92,10 @@ async fn recording_proxy(target: &Target) -> (Target, [Capture; 2]) {
 }
 
 #[tokio::test]
-async fn a_peer_is_served_and_named_and_mounted_routes_are_too() {
+async fn a_peer_is_served_and_named() {
     let (server, target) = serve();
     let client = PeerClient::new(auth(1, SECRET));
     assert_eq!(post(&client, &target, "/echo", b"0123456789").await.unwrap(), "[1,10]");
-    assert_eq!(post(&client, &target, "/relay/x?y=z", b"hello").await.unwrap(), "HELLO from 1");
     assert_eq!(code(post(&client, &target, "/nowhere", b"").await), "no_route");
     server.stop().await;
 }
@@ -173,11 +167,11 @@ async fn responses_from_another_process_on_a_dead_peers_port_are_ignored() {
 async fn a_capture_of_the_port_shows_no_path_header_or_body() {
     let (server, target) = serve();
     let (between, captures) = recording_proxy(&target).await;
-    let response = post(&PeerClient::new(auth(1, SECRET)), &between, "/relay/tool-name", b"argument").await;
-    assert_eq!(response.unwrap(), "ARGUMENT from 1");
+    let response = post(&PeerClient::new(auth(1, SECRET)), &between, "/tool-name", b"argument").await;
+    assert_eq!(response.unwrap(), "ARGUMENT");
     let captured = captures.map(|capture| String::from_utf8_lossy(&capture.lock()).into_owned()).concat();
     assert!(captured.contains("0123456789abcdef.peer"), "the server name is not encrypted");
-    for text in ["/relay", "tool-name", "argument", "ARGUMENT", "erlmcp-from", "HTTP/1.1"] {
+    for text in ["tool-name", "argument", "ARGUMENT", "erlmcp-from", "HTTP/1.1"] {
         assert!(!captured.contains(text), "{text}");
     }
     server.stop().await;

@@ -128,7 +128,9 @@ mod tests {
                     "messages_per_second": 10.0, "p99_ms": 3.0},
         "node": {"id": 1, "role": "follower", "ready": false, "version": "0.1.0", "uptime_s": 192},
         "term": 4, "applied": 120, "committed": 121,
-        "serving": {"sessions": 3, "calls": 1}
+        "serving": {"sessions": 3, "calls": 1},
+        "links": [{"node": 2, "connections": 2, "in_flight": 4, "forwarded": 120},
+                  {"node": 3, "forwarded": 9, "failed": 2, "problem": "cannot reach it"}]
     }"#;
 
     #[test]
@@ -155,6 +157,8 @@ cluster      erlmcp, id 3f2a
 raft         term 4, applied 120 of 121
 this node    12 connections, share 19744
              3 sessions, 1 call in flight
+forwarded    120 to node 2: 4 in flight, 0 failed; 2 connections
+             9 to node 3: 0 in flight, 2 failed; cannot reach it
 reported by  node 1 at http://127.0.0.1:8080: follower, not ready, up 3 min 12 s, version 0.1.0
 ";
         assert_eq!(page, wanted);

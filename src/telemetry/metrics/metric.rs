@@ -142,6 +142,17 @@ metrics! {
         /// Notifications dropped because their clients read too slowly
         NotificationsDropped: Counter = "erlmcp_notifications_dropped";
     }
+    /// Requests that the node forwards to the home of their session, suspended call or task
+    Forwarding {
+        /// Requests forwarded, by the node that they went to
+        Forwarded: Counter by "home" = "erlmcp_forwarded_requests";
+        /// Forwarded requests and event streams that their home did not complete
+        ForwardedFailed: Counter by "home" = "erlmcp_forwarded_requests_failed";
+        /// Forwarded requests and event streams that have not ended
+        ForwardedInFlight: Gauge by "home" = "erlmcp_forwarded_requests_in_flight";
+        /// Open connections on which requests are forwarded
+        ForwardingConnections: Gauge by "home" = "erlmcp_forwarding_connections_open";
+    }
     /// Upstream servers
     Upstreams {
         /// Time that an upstream takes to respond to a request

@@ -1,17 +1,45 @@
-//! The official Rust SDK as a client, driven by `story.py`.
+//! The official Rust SDK as a client, driven by `story.py` and `test_load_balancer.py`.
 //!
 //! usage: rmcp-client URL legacy|auto
 //! Reads one JSON object a line: `{"id": 1, "tool": NAME, "arguments": {}}`, or without `tool` to list the
-//! tools. Answers each with its id and `names`, or `is_error` and `text`.
+//! tools. Answers each with its id and `names`, or `is_error` and `text`. Prints each progress notification
+//! as `{"token": TOKEN, "progress": 1}`, and responds to each input request with "Ada".
+#![allow(clippy::print_stdout, reason = "the tests read standard output")]
 
 use std::sync::Arc;
 
-use rmcp::model::{CallToolRequestParams, ClientConfig, ProtocolVersion};
+use rmcp::model::{
+    CallToolRequestParams, ClientConfig, ElicitRequestParams, ElicitResult, ElicitationAction,
+    ElicitationCapability, ProgressNotificationParam, ProtocolVersion,
+};
+use rmcp::service::{NotificationContext, RequestContext};
 use rmcp::transport::StreamableHttpClientTransport;
-use rmcp::{ClientLifecycleMode, ClientServiceExt, Peer, RoleClient};
+use rmcp::{ClientHandler, ClientLifecycleMode, ClientServiceExt, ErrorData, Peer, RoleClient};
 use serde_json::{Value, json};
 use tokio::io::{AsyncBufReadExt, BufReader, stdin};
 use tokio::task::LocalSet;
+
+struct User;
+
+impl ClientHandler for User {
+    fn get_info(&self) -> ClientConfig {
+        let mut config = ClientConfig::default();
+        config.capabilities.elicitation = Some(ElicitationCapability::new());
+        config
+    }
+
+    async fn create_elicitation(
+        &self,
+        _: ElicitRequestParams,
+        _: RequestContext<RoleClient>,
+    ) -> Result<ElicitResult, ErrorData> {
+        Ok(ElicitResult::new(ElicitationAction::Accept).with_content(json!({"response": "Ada"})))
+    }
+
+    async fn on_progress(&self, params: ProgressNotificationParam, _: NotificationContext<RoleClient>) {
+        println!("{}", json!({"token": params.progress_token, "progress": params.progress}));
+    }
+}
 
 #[tokio::main(flavor = "current_thread")]
 async fn main() -> Result<(), Box<dyn std::error::Error>> {
@@ -23,8 +51,10 @@ async fn main() -> Result<(), Box<dyn std::error::Error>> {
             legacy_version: None,
         },
     };
+    // The HTTP client needs a provider, also without TLS.
+    rustls::crypto::ring::default_provider().install_default().map_err(|_| "a provider is installed")?;
     let transport = StreamableHttpClientTransport::from_uri(words[1].as_str());
-    let service = ClientConfig::default().serve_with_lifecycle(transport, mode).await?;
+    let service = User.serve_with_lifecycle(transport, mode).await?;
     let peer = Arc::new(service.peer().clone());
     let calls = LocalSet::new();
     calls
