@@ -13,6 +13,7 @@ use super::{Change, Fixture};
 
 /// Backoff between two messages of one call; the suite expects about 50 ms.
 const STEP: Duration = Duration::from_millis(50);
+const LOG_TIME: Duration = Duration::from_millis(1_500);
 /// Duration of a job.
 const JOB: Duration = Duration::from_millis(300);
 
@@ -90,6 +91,11 @@ async fn run(fixture: &Fixture, name: &str, arguments: &Value, call: &Call) -> R
             for step in ["Tool execution started", "Tool processing data", "Tool execution completed"] {
                 call.log(step).await;
                 tokio::time::sleep(STEP).await;
+            }
+            // In a session the SDK sends log messages on the GET stream, and the suite waits for them only
+            // 200 ms after the result. On a busy machine, that stream may take longer to open.
+            if !call.is_modern() {
+                tokio::time::sleep(LOG_TIME).await;
             }
             vec![text("logged three times")]
         }
