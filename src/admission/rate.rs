@@ -33,6 +33,9 @@ const WARN_INTERVAL_MS: u64 = 600_000;
 /// Burst of the rate of a single tool, in seconds of that rate. It is short, because it protects the tool.
 const TOOL_BURST_S: u32 = 2;
 
+const MESSAGES_OF_ADDRESS: &str = "limits.messages_per_second";
+const MESSAGES_OF_PRINCIPAL: &str = "limits.messages_per_second_per_principal";
+
 /// Buckets by client.
 #[derive(Default)]
 struct Buckets {
@@ -207,15 +210,12 @@ impl ClientRates {
             open_max: (percent < 100)
                 .then(|| (config.http.connections_max.saturating_mul(percent) / 100).max(1)),
             of_addresses: Rates {
-                messages: rate("limits.messages_per_second", limits.messages_per_second),
+                messages: rate(MESSAGES_OF_ADDRESS, limits.messages_per_second),
                 tool_calls: rate("limits.tool_calls_per_second", limits.tool_calls_per_second),
                 subscriptions: rate("limits.subscriptions_per_second", limits.subscriptions_per_second),
             },
             of_principals: Rates {
-                messages: rate(
-                    "limits.messages_per_second_per_principal",
-                    limits.messages_per_second_per_principal,
-                ),
+                messages: rate(MESSAGES_OF_PRINCIPAL, limits.messages_per_second_per_principal),
                 tool_calls: rate(
                     "limits.tool_calls_per_second_per_principal",
                     limits.tool_calls_per_second_per_principal,
@@ -310,6 +310,18 @@ impl ClientRates {
             return Ok(());
         }
         self.rates_of(client).messages.check(&client.key())
+    }
+
+    /// The key of the limit on the messages of `client`.
+    #[must_use]
+    pub fn key_of_messages(client: &Client) -> &'static str {
+        if client.principal.is_anonymous() { MESSAGES_OF_ADDRESS } else { MESSAGES_OF_PRINCIPAL }
+    }
+
+    /// Whether the address of `client` is blocked.
+    #[must_use]
+    pub fn is_blocked(&self, client: &Client) -> bool {
+        self.offenders.is_blocked(address_block(client.address))
     }
 
     /// Counts a request against the limits of its kind. `tool` is what a call was resolved to, with the name

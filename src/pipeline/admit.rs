@@ -5,12 +5,14 @@
 //! counts the rate and the home all the rest.
 
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use bytes::Bytes;
 use serde_json::json;
 
 use super::context::Inbound;
+use super::forwarded::Entry;
 use super::parse::Parsed;
 use super::{Pipeline, Rejected, Reply, bounds, peek};
 use crate::admission::{ClientRates, TooFast};
@@ -36,17 +38,23 @@ pub(super) struct Admission(Result<(), TooFast>);
 
 /// Counts a message against the rate of its client, unless another node has done so.
 pub(super) fn count(from: &Inbound<'_>) -> Admission {
-    match from.entry {
-        None => Admission::count(from.rates(), &from.context.client),
-        // Such a message is no request, so nobody is told the key or the time.
-        Some(entry) if entry.is_too_fast => Admission(Err(TooFast { key: "limits", retry_after_ms: 0 })),
+    let (rates, client) = (from.rates(), &from.context.client);
+    match from.entry.as_ref().map(|entry| entry.says) {
+        None => Admission::count(rates, client),
+        Some(Entry { too_fast, retry_after_ms }) if too_fast >> from.index & 1 == 1 => {
+            Admission(Err(TooFast { key: ClientRates::key_of_messages(client), retry_after_ms }))
+        }
         Some(_) => Admission(Ok(())),
     }
 }
 
-/// The error for a message above a rate. Too many of them block the address of `client`.
-pub(super) fn too_fast(rates: Option<&ClientRates>, client: &Client, exceeded: TooFast) -> RpcError {
-    rates.inspect(|rates| rates.refused(client));
+/// The error for a message above a rate. Too many of them block the client's address, at the node of its
+/// connection.
+pub(super) fn too_fast(from: &Inbound<'_>, exceeded: TooFast) -> RpcError {
+    match &from.entry {
+        Some(entry) => drop(entry.violations.fetch_add(1, Ordering::Relaxed)),
+        None => drop(from.rates().inspect(|rates| rates.refused(&from.context.client))),
+    }
     used_up(Refusal::TooFast, exceeded.key, exceeded.retry_after_ms)
 }
 
@@ -86,8 +94,8 @@ impl Admission {
         Admission(rates.map_or(Ok(()), |rates| rates.count_message(client)))
     }
 
-    pub(super) fn is_too_fast(self) -> bool {
-        self.0.is_err()
+    pub(super) fn exceeded(self) -> Option<TooFast> {
+        self.0.err()
     }
 
     /// The refusal of a message that is `invalid`. Above the rate, that is its reason.
@@ -99,7 +107,10 @@ impl Admission {
     ) -> Rejected {
         match self.0 {
             Ok(()) => invalid,
-            Err(exceeded) => Rejected { error: too_fast(rates, client, exceeded), ..invalid },
+            Err(TooFast { key, retry_after_ms }) => {
+                rates.inspect(|rates| rates.refused(client));
+                Rejected { error: used_up(Refusal::TooFast, key, retry_after_ms), ..invalid }
+            }
         }
     }
 }
@@ -120,7 +131,7 @@ impl Pipeline {
             return Ok(());
         }
         let reject = |error| parsed.reject(error);
-        admission.0.map_err(|exceeded| reject(too_fast(from.rates(), &from.context.client, exceeded)))?;
+        admission.0.map_err(|exceeded| reject(too_fast(from, exceeded)))?;
         if home.is_some() {
             return Ok(());
         }

@@ -37,7 +37,7 @@ impl Pipeline {
         {
             let client = &from.context.client;
             let counted = rates.count_request(client, &request.method, resolved.name());
-            counted.map_err(|exceeded| parsed.reject(too_fast(Some(rates), client, exceeded)))?;
+            counted.map_err(|exceeded| parsed.reject(too_fast(from, exceeded)))?;
         }
         self.recorder.authorized();
         Ok(permit(resolved))

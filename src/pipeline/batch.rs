@@ -10,7 +10,7 @@ use bytes::Bytes;
 use futures_util::future::{BoxFuture, join_all};
 
 use super::admit::{delayed, is_used_up};
-use super::context::Inbound;
+use super::context::{Detached, Inbound};
 use super::revision::{VersionHeader, detect_revision};
 use super::{Pipeline, Rejected, Reply, RequestContext, until_written};
 use crate::mcp::{Era, Id, Message, Method, RpcError, parse_from_client, split_batch};
@@ -18,8 +18,8 @@ use crate::mcp::{Era, Id, Message, Method, RpcError, parse_from_client, split_ba
 /// The last revision that has them.
 const LAST_REVISION: &str = "2025-03-26";
 
-/// Messages in one batch: each may be answered with a whole list.
-const MESSAGES_MAX: usize = 32;
+/// Messages in one batch: each may be answered with a whole list. Between nodes each has a bit of a `u32`.
+const MESSAGES_MAX: usize = u32::BITS as usize;
 /// Part of `http.responses_bytes_max` that the responses of one batch may take: they are copied into one.
 const RESPONSES_PART: usize = 3;
 
@@ -40,20 +40,13 @@ impl Pipeline {
         frame: &Bytes,
         from: &RequestContext,
     ) -> Result<Option<Vec<Member>>, Rejected> {
-        let text = frame.strip_prefix("\u{feff}".as_bytes()).unwrap_or(frame);
-        if text.trim_ascii_start().first() != Some(&b'[') {
+        if !is_array(frame) {
             return Ok(None);
         }
-        let may_have_batches = match self.session(from) {
-            Ok(session) => has_batches(session.params().version.as_str()),
-            // Each message is forwarded by itself, and its home checks the revision.
-            Err(_) if from.session_id.as_deref().is_some_and(|id| self.home_of_session(id).is_some()) => {
-                !matches!(from.version(), Ok(VersionHeader::Is(version)) if !has_batches(version))
-            }
-            Err(_) => false,
-        };
-        if !may_have_batches {
-            return Ok(None);
+        match self.session(from) {
+            Ok(session) if session.params().version.as_str() <= LAST_REVISION => {}
+            Err(unknown) if unknown.status == 404 && from.has_headers() => return Err(unknown.into()),
+            _ => return Ok(None),
         }
         let members = split(frame)?;
         let version = from.version()?;
@@ -67,19 +60,14 @@ impl Pipeline {
         from: &Inbound<'_>,
     ) -> BoxFuture<'static, Reply> {
         let (pipeline, from) = (self.clone(), from.detached());
-        Box::pin(async move {
-            pipeline.run_batch(members, &Inbound { is_in_batch: true, ..from.inbound() }).await
-        })
+        Box::pin(async move { pipeline.run_batch(members, &from).await })
     }
 
-    async fn run_batch(self: &Arc<Self>, members: Vec<Member>, from: &Inbound<'_>) -> Reply {
+    async fn run_batch(self: &Arc<Self>, members: Vec<Member>, from: &Detached) -> Reply {
         let bytes = &AtomicUsize::new(0);
-        let responses = members.into_iter().map(|Member { frame, id }| async move {
+        let responses = members.into_iter().enumerate().map(|(index, Member { frame, id })| async move {
+            let from = &Inbound { index, ..from.inbound() };
             let response = match self.run(frame, from).await {
-                Reply::Later(_, forwarded) => match forwarded.await {
-                    Reply::Response(outcome) => outcome.body,
-                    _ => return None,
-                },
                 Reply::Events(events) => events.result().await.body,
                 Reply::Response(outcome) if is_used_up(outcome.error_code) => delayed(outcome.body).await,
                 Reply::Response(outcome) | Reply::Opened(outcome, _) => outcome.body,
@@ -112,9 +100,10 @@ impl Pipeline {
     }
 }
 
-/// Whether the protocol `revision` has batches.
-pub(super) fn has_batches(revision: &str) -> bool {
-    revision <= LAST_REVISION
+/// Whether `frame` begins like a batch.
+pub(super) fn is_array(frame: &[u8]) -> bool {
+    let text = frame.strip_prefix("\u{feff}".as_bytes()).unwrap_or(frame);
+    text.trim_ascii_start().first() == Some(&b'[')
 }
 
 /// The messages of a batch.

@@ -2,6 +2,7 @@
 //! [`Connection`], which cannot.
 
 use std::sync::Arc;
+use std::sync::atomic::AtomicU32;
 
 use serde::{Deserialize, Serialize};
 use smol_str::SmolStr;
@@ -95,9 +96,17 @@ pub(super) struct Inbound<'a> {
     pub(super) context: &'a RequestContext,
     pub(super) connection: Connection<'a>,
     pub(super) snapshot: Arc<Snapshot>,
-    /// What the node of its client says of a message that it has forwarded.
-    pub(super) entry: Option<Entry>,
-    pub(super) is_in_batch: bool,
+    /// `None` unless another node has forwarded the message.
+    pub(super) entry: Option<Arc<FromEntry>>,
+    /// Its place in a batch, or 0.
+    pub(super) index: usize,
+}
+
+/// What the entry node says of a forwarded message, and what it is told in return.
+pub(super) struct FromEntry {
+    pub(super) says: Entry,
+    /// Refusals for a rate.
+    pub(super) violations: AtomicU32,
 }
 
 /// An [`Inbound`] that borrows nothing.
@@ -106,15 +115,15 @@ pub(super) struct Detached {
     admitted: Option<Admitted>,
     streams: usize,
     snapshot: Arc<Snapshot>,
-    entry: Option<Entry>,
+    entry: Option<Arc<FromEntry>>,
 }
 
 impl Detached {
     pub(super) fn inbound(&self) -> Inbound<'_> {
         let connection =
             Connection { admitted: self.admitted.as_ref(), is_running: None, streams: self.streams };
-        let (snapshot, entry) = (self.snapshot.clone(), self.entry);
-        Inbound { context: &self.context, connection, snapshot, entry, is_in_batch: false }
+        let (snapshot, entry) = (self.snapshot.clone(), self.entry.clone());
+        Inbound { context: &self.context, connection, snapshot, entry, index: 0 }
     }
 }
 
@@ -123,7 +132,7 @@ impl Inbound<'_> {
     pub(super) fn detached(&self) -> Detached {
         let (context, admitted) = (self.context.clone(), self.connection.admitted.cloned());
         let (streams, snapshot) = (self.connection.streams, self.snapshot.clone());
-        Detached { context, admitted, streams, snapshot, entry: self.entry }
+        Detached { context, admitted, streams, snapshot, entry: self.entry.clone() }
     }
 
     /// The slot of the connection.

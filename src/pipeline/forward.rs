@@ -6,22 +6,32 @@
 
 use std::borrow::Cow;
 use std::sync::Arc;
+use std::time::Duration;
 
 use bytes::Bytes;
 use erlmcp_peer::{Frame, PeerError, ResponseFrames, StreamPool, Target, to_body};
 use futures_util::future::BoxFuture;
 
+use super::context::Inbound;
 use super::delivery::Ending;
 use super::dispatch::lost;
 use super::forwarded::{Action, Entry, Forwarded, Part};
 use super::locate::no_session;
 use super::output::charge_large;
 use super::parse::Parsed;
-use super::{Connection, EncodedResponse, Events, Pipeline, Rejected, Reply, RequestContext, StreamEvent};
+use super::{
+    Connection, EncodedResponse, Events, Pipeline, Rejected, Reply, RequestContext, StreamEvent, admit, batch,
+};
 use crate::admission::Slot;
-use crate::auth::ClientKey;
+use crate::auth::Client;
+use crate::mcp::refusal::Refusal;
 use crate::mcp::{Era, Id, RequestStates, RpcError, parse};
 use crate::net::Activity;
+
+/// Time between two attempts to send an error to a home.
+const RETRY_INTERVAL: Duration = Duration::from_secs(1);
+/// Bytes that such an error takes beside its text.
+const RETRY_BYTES: usize = 4096;
 
 /// The other nodes, as homes of sessions, suspended calls and tasks.
 pub struct Homes {
@@ -34,12 +44,13 @@ pub struct Homes {
 }
 
 /// One forwarded request.
+#[derive(Clone)]
 struct Exchange {
     pipeline: Arc<Pipeline>,
     home: u64,
     /// The request that waits for a response, if it is one.
     id: Option<Id>,
-    client: ClientKey,
+    client: Client,
     connection: Arc<Activity>,
     slot: Option<Arc<Slot>>,
 }
@@ -78,8 +89,9 @@ impl Pipeline {
         home: u64,
         (frame, parsed): (Bytes, Parsed),
         entry: Entry,
-        (context, connection): (&RequestContext, Connection<'_>),
+        from: &Inbound<'_>,
     ) -> Reply {
+        let (context, connection) = (from.context, from.connection);
         let (id, era) = (parsed.message.request_id().cloned(), parsed.era());
         let body = Bytes::from_owner(Sending { frame, _parsed: parsed });
         let request = request(context, Action::Message(entry), body);
@@ -91,6 +103,33 @@ impl Pipeline {
             _ => exchange.respond(exchange.error(failure)),
         });
         Reply::Later(id, reply)
+    }
+
+    /// Counts the messages of the batch `frame`, and begins to forward it to `home`.
+    pub(super) fn forward_batch(self: &Arc<Self>, home: u64, frame: Bytes, from: &Inbound<'_>) -> Reply {
+        // The home refuses one that cannot be read.
+        let members = batch::split(&frame).unwrap_or_default();
+        let entry =
+            (0..members.len()).fold(Entry::default(), |entry, at| entry.counted(at, admit::count(from)));
+        members.iter().for_each(|_| self.recorder.message_in());
+        let ids: Vec<Id> = members.into_iter().filter_map(request_id).collect();
+        let for_each = move |error: RpcError| match ids.is_empty() {
+            true => Reply::Nothing,
+            false => Reply::Batch(ids.iter().map(|id| EncodedResponse::error(id, &error).body).collect()),
+        };
+        let (budget, client, bytes) = (&self.memory.requests, from.context.client.key(), frame.len());
+        let awaited = || Pipeline::ends_wait(&frame).then(|| budget.reserve_awaited(client, bytes))?;
+        let Some(charge) = budget.reserve(client, bytes).or_else(awaited) else {
+            self.recorder.refused(Refusal::ClientMemoryFull.name());
+            return for_each(Refusal::ClientMemoryFull.into());
+        };
+        let request = request(from.context, Action::Message(entry), charge.attach(frame));
+        let exchange = Exchange::new(self, home, None, from.context, from.connection);
+        let reply = exchange.run(request, move |exchange, failure| match failure {
+            Failure::Removed => exchange.respond(no_session()),
+            _ => for_each(exchange.error(failure)),
+        });
+        Reply::Later(None, reply)
     }
 
     /// Lets `home` serve a request that does not pass the phases: `action`, with the `body` that belongs to it.
@@ -105,8 +144,8 @@ impl Pipeline {
         if matches!(action, Action::OpenStream(None)) && self.stop.is_cancelled() {
             return Box::pin(std::future::ready(Reply::Events(Events::retry())));
         }
-        let id = matches!(action, Action::PostBesideSse).then(|| parse(body.clone()).ok()).flatten();
-        let id = id.and_then(|message| message.request_id().cloned());
+        let id = matches!(action, Action::PostBesideSse).then(|| request_id(body.clone())).flatten();
+        let beside_sse = id.as_ref().map(|_| context.clone());
         let (is_get, is_delete) =
             (matches!(action, Action::OpenStream(_)), matches!(action, Action::EndSession));
         let exchange = Exchange::new(self, home, id, context, connection);
@@ -115,9 +154,16 @@ impl Pipeline {
             // After two error statuses, clients never open the stream again.
             _ if is_get => Reply::Events(Events::retry()),
             _ if is_delete => exchange.respond(exchange.error(failure).with_status(502)),
-            _ => exchange.respond(exchange.error(failure)),
+            _ => {
+                beside_sse.into_iter().for_each(|context| exchange.fail_beside_sse(&context, failure));
+                exchange.respond(exchange.error(failure))
+            }
         })
     }
+}
+
+fn request_id(message: Bytes) -> Option<Id> {
+    parse(message).ok()?.request_id().cloned()
 }
 
 fn request(context: &RequestContext, action: Action, body: Bytes) -> Frame {
@@ -133,7 +179,7 @@ impl Exchange {
         Connection { admitted, .. }: Connection<'_>,
     ) -> Exchange {
         let (connection, slot) = admitted.map(|it| (it.activity.clone(), it.slot.clone())).unzip();
-        let (client, connection) = (context.client.key(), connection.unwrap_or_default());
+        let (client, connection) = (context.client.clone(), connection.unwrap_or_default());
         Exchange { pipeline: pipeline.clone(), home, id, client, connection, slot }
     }
 
@@ -149,9 +195,15 @@ impl Exchange {
                 first = self.first_part(request) => first,
                 failure = self.interruption(false) => Err(failure),
             };
+            if let Ok((Part::Accepted { violations } | Part::Response { violations, .. }, ..)) = first
+                && violations > 0
+                && let Some(rates) = &self.pipeline.snapshot().rates
+            {
+                (0..violations).for_each(|_| rates.refused(&self.client));
+            }
             match first {
-                Ok((Part::Accepted, ..)) => Reply::Nothing,
-                Ok((Part::Response { status, error_code }, body, _)) => {
+                Ok((Part::Accepted { .. }, ..)) => Reply::Nothing,
+                Ok((Part::Response { status, error_code, .. }, body, _)) => {
                     Reply::Response(EncodedResponse { body, status, error_code })
                 }
                 Ok((Part::Stream { is_endless }, id, frames)) => self.stream(frames, is_endless, &id),
@@ -178,7 +230,8 @@ impl Exchange {
         let part = serde_json::from_slice(&head).ok()?;
         drop(head);
         let _charge =
-            charge_large(&self.pipeline.memory.responses, self.client, &self.connection, length).ok()?;
+            charge_large(&self.pipeline.memory.responses, self.client.key(), &self.connection, length)
+                .ok()?;
         Some((part, frames.body(length).await.ok()?))
     }
 
@@ -199,7 +252,7 @@ impl Exchange {
     /// The events in `frames`, which belong to the request `id` if that is not empty.
     fn stream(mut self, mut frames: ResponseFrames, is_endless: bool, id: &[u8]) -> Reply {
         self.id = self.id.or_else(|| Id::from_raw(&serde_json::from_slice(id).ok()?));
-        let output = self.pipeline.output(self.client, Some(&self.connection));
+        let output = self.pipeline.output(self.client.key(), Some(&self.connection));
         Reply::Events(Events::queued(output, move |output: Ending| async move {
             let mut can_resume = false;
             let passing = async {
@@ -226,6 +279,28 @@ impl Exchange {
                 output.push(StreamEvent::plain(EncodedResponse::error(id, &self.error(failure)).body));
             }
         }))
+    }
+
+    /// Clients of HTTP with SSE read errors only on their stream, which is at the home. Sends the error there as
+    /// soon as the home responds again, within the longest time of a call.
+    fn fail_beside_sse(&self, context: &RequestContext, failure: Failure) {
+        let Some(error) = self.id.as_ref().map(|id| EncodedResponse::error(id, &self.error(failure)).body)
+        else {
+            return;
+        };
+        let (pipeline, bytes) = (&self.pipeline, error.len() + RETRY_BYTES);
+        let Some(charge) = pipeline.memory.requests.reserve(self.client.key(), bytes) else { return };
+        let (request, exchange) =
+            (request(context, Action::FailBesideSse, charge.attach(error)), self.clone());
+        let retrying = async move {
+            while let Err(Failure::Unreachable) = exchange.first_part(request.clone()).await {
+                tokio::time::sleep(RETRY_INTERVAL).await;
+            }
+        };
+        tokio::spawn(tokio::time::timeout(
+            Duration::from_millis(pipeline.config.http.request_max_ms),
+            retrying,
+        ));
     }
 
     fn respond(&self, error: RpcError) -> Reply {

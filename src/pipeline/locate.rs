@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use super::batch::has_batches;
+use super::batch::is_array;
 use super::context::Inbound;
 use super::parse::Parsed;
 use super::{Pipeline, Rejected, RequestContext, listen};
@@ -34,6 +34,13 @@ impl Pipeline {
         }
     }
 
+    /// The same for a batch, which is forwarded whole: its messages keep their order, and only the home knows
+    /// whether the revision of its session has batches.
+    pub(super) fn home_of_batch(&self, frame: &[u8], from: &Inbound<'_>) -> Option<u64> {
+        let id = from.context.session_id.as_deref().filter(|_| from.entry.is_none() && is_array(frame))?;
+        self.home_of_session(id)
+    }
+
     /// The other node that has the session `id`, or the stream of HTTP with SSE.
     #[must_use]
     pub fn home_of_session(&self, id: &str) -> Option<u64> {
@@ -62,13 +69,7 @@ impl Pipeline {
             Message::Response(_) => false,
         };
         let session = (!needs_none).then(|| self.session(from.context)).transpose();
-        match session.map_err(|error| parsed.reject(error))? {
-            // The entry node does not know the revision of the session.
-            Some(session) if from.is_in_batch && !has_batches(session.params().version.as_str()) => {
-                Err(parsed.reject(RpcError::invalid_request("the revision of this session has no batches")))
-            }
-            session => Ok(session),
-        }
+        session.map_err(|error| parsed.reject(error))
     }
 
     /// The live session that the sender names.

@@ -35,6 +35,7 @@ mod snapshot;
 mod subscription_guard;
 
 use std::sync::Arc;
+use std::sync::atomic::{AtomicU32, Ordering};
 
 use bytes::Bytes;
 use futures_util::future::BoxFuture;
@@ -50,7 +51,7 @@ pub use snapshot::{Snapshot, Snapshots};
 
 use admit::Admission;
 use call::{PendingCall, StreamItem};
-use context::Inbound;
+use context::{FromEntry, Inbound};
 use parse::parse;
 use record::Record;
 
@@ -163,35 +164,40 @@ impl Pipeline {
         context: &RequestContext,
         connection: Connection<'_>,
     ) -> Reply {
-        let from =
-            Inbound { context, connection, snapshot: self.snapshot(), entry: None, is_in_batch: false };
-        let reply = match self.read_batch(&frame, context) {
-            Ok(None) if let Some(later) = self.defer(&frame, &from) => later,
-            Ok(None) => self.run(frame, &from).await,
-            Ok(Some(members)) => {
-                drop(frame);
-                Reply::Later(None, self.begin_batch(members, &from))
-            }
-            Err(rejected) => Reply::Response(self.refused(&context.client, rejected)),
-        };
-        match admit::slowed(reply) {
-            Reply::Delayed(reply) | Reply::Later(_, reply) if context.has_headers() => reply.await,
-            reply => reply,
-        }
+        let from = Inbound { context, connection, snapshot: self.snapshot(), entry: None, index: 0 };
+        self.serve(frame, &from, context.has_headers()).await
     }
 
-    /// Serves one message that another node has forwarded. The reply is neither `Later` nor `Delayed`.
+    /// Serves what another node has forwarded. The reply is neither `Later` nor `Delayed`. Also returns the
+    /// number of refusals for a rate.
     pub async fn receive_forwarded(
         self: &Arc<Self>,
         frame: Bytes,
         context: &RequestContext,
-        entry: Entry,
-    ) -> Reply {
+        says: Entry,
+    ) -> (Reply, u32) {
+        let entry = Arc::new(FromEntry { says, violations: AtomicU32::new(0) });
         let (connection, snapshot) = (Connection::default(), self.snapshot());
-        let from =
-            Inbound { context, connection, snapshot, entry: Some(entry), is_in_batch: entry.is_in_batch };
-        match admit::slowed(self.run(frame, &from).await) {
-            Reply::Delayed(refusal) => refusal.await,
+        let from = Inbound { context, connection, snapshot, entry: Some(entry.clone()), index: 0 };
+        (self.serve(frame, &from, true).await, entry.violations.load(Ordering::Relaxed))
+    }
+
+    /// Serves a message or a batch. If it `may_wait`, no other message waits behind it.
+    async fn serve(self: &Arc<Self>, frame: Bytes, from: &Inbound<'_>, may_wait: bool) -> Reply {
+        let reply = match self.home_of_batch(&frame, from) {
+            Some(home) => self.forward_batch(home, frame, from),
+            None => match self.read_batch(&frame, from.context) {
+                Ok(None) if let Some(later) = self.defer(&frame, from) => later,
+                Ok(None) => self.run(frame, from).await,
+                Ok(Some(members)) => {
+                    drop(frame);
+                    Reply::Later(None, self.begin_batch(members, from))
+                }
+                Err(rejected) => Reply::Response(self.refused(&from.context.client, rejected)),
+            },
+        };
+        match admit::slowed(reply) {
+            Reply::Delayed(reply) | Reply::Later(_, reply) if may_wait => reply.await,
             reply => reply,
         }
     }
@@ -209,12 +215,11 @@ impl Pipeline {
             self.charge(&mut parsed, &mut frame, from)?;
             if let Some(home) = home {
                 record.leave_to_home();
-                let entry = Entry { is_too_fast: admission.is_too_fast(), is_in_batch: from.is_in_batch };
                 return Ok(self.forward_message(
                     home,
                     (frame, parsed),
-                    entry,
-                    (from.context, from.connection),
+                    Entry::default().counted(0, admission),
+                    from,
                 ));
             }
             drop(frame);

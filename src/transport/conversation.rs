@@ -188,6 +188,10 @@ impl Conversation {
         }
         match link.poll_receive(cx)? {
             Poll::Ready(Received::Message(frame)) => return Poll::Ready(Ok(Step::Arrived(frame))),
+            Poll::Ready(Received::Error(error)) => {
+                self.queue(error);
+                return self.poll_step(cx, link, closing);
+            }
             Poll::Ready(Received::End(error)) => {
                 error.into_iter().for_each(|error| self.queue(error));
                 closing.get_or_insert(Pause::Ended);

@@ -8,6 +8,8 @@ use bytes::Bytes;
 pub(super) enum Received {
     /// A whole message, which keeps no other bytes in memory.
     Message(Bytes),
+    /// An error for the client, from a node that could not forward its request.
+    Error(Bytes),
     /// No more messages follow. The client still gets all responses, and this error if there is one.
     End(Option<Bytes>),
 }

@@ -7,7 +7,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 use erlmcp_peer::{Frame, FrameWriter};
 
-use super::{HttpService, sse_pair};
+use super::{HttpService, response, sse_pair};
 use crate::auth::ClientKey;
 use crate::net::Activity;
 use crate::pipeline::{Action, EncodedResponse, Events, Forwarded, Part, Reply, StreamEvent, until_written};
@@ -28,7 +28,7 @@ impl HttpService {
         let _serving = connection.begin();
         // On the heap, so that an idle stream does not keep room for it.
         let replying = Box::pin(self.reply(request, &connection));
-        let (client, reply) = tokio::select! {
+        let (client, reply, violations) = tokio::select! {
             biased;
             replied = replying => replied?,
             () = writer.closed() => return None,
@@ -36,59 +36,66 @@ impl HttpService {
         let responding = Responding { service: self, writer, client, connection: &connection };
         tokio::select! {
             biased;
-            sent = responding.send_all(reply) => sent,
+            sent = responding.send_all(reply, violations) => sent,
             _ = connection.leaves() => None,
         }
     }
 
-    /// The client of `request` and the reply, whose events are a stream; `None` if it cannot be read.
+    /// The client of `request`, the reply, whose events are a stream, and the number of refusals for a rate.
+    /// `None` if it cannot be read.
     async fn reply(
         self: &Arc<Self>,
         request: Frame,
         connection: &Arc<Activity>,
-    ) -> Option<(ClientKey, Reply)> {
+    ) -> Option<(ClientKey, Reply, u32)> {
         let Frame { head, body } = request;
         let Forwarded { context, action } = serde_json::from_slice(&head).ok()?;
         drop(head);
         let (pipeline, client) = (&self.pipeline, context.client.key());
+        let stream_id = context.session_id.as_deref().unwrap_or_default();
         let served = match action {
-            Action::Message(entry) => Ok(match pipeline.receive_forwarded(body, &context, entry).await {
-                Reply::Events(events) if entry.is_in_batch || !context.takes_stream => {
-                    Reply::Response(events.result().await)
-                }
-                Reply::Events(mut events) => {
-                    match events.soon(|| pipeline.output(client, Some(connection))).await {
-                        Some(response) => Reply::Response(response),
-                        None => Reply::Events(events),
+            Action::Message(entry) => {
+                let (reply, violations) = pipeline.receive_forwarded(body, &context, entry).await;
+                let reply = match reply {
+                    Reply::Events(events) if !context.takes_stream => Reply::Response(events.result().await),
+                    Reply::Events(mut events) => {
+                        let response = events.soon(|| pipeline.output(client, Some(connection))).await;
+                        response.map_or(Reply::Events(events), Reply::Response)
                     }
-                }
-                reply => reply,
-            }),
+                    reply => reply,
+                };
+                return Some((client, reply, violations));
+            }
             Action::OpenStream(after) => pipeline.open_stream(&context, after.as_deref()).map(Reply::Events),
             Action::EndSession => pipeline.end_session(&context).map(|()| Reply::Nothing),
             Action::PostBesideSse => {
-                let id = context.session_id.as_deref().unwrap_or_default();
-                sse_pair::deliver(self, id, client, body).await.map(|()| Reply::Nothing)
+                sse_pair::deliver(self, stream_id, client, body).await.map(|()| Reply::Nothing)
             }
+            Action::FailBesideSse => sse_pair::tell(self, stream_id, body).await.map(|()| Reply::Nothing),
         };
-        Some(match served {
-            Ok(reply) => (client, reply),
-            Err(rejected) => (client, Reply::Response(pipeline.refuse(&context.client, rejected).await)),
-        })
+        let reply = match served {
+            Ok(reply) => reply,
+            Err(rejected) => Reply::Response(pipeline.refuse(&context.client, rejected).await),
+        };
+        // These count against the rate here. A client that is blocked for that is soon blocked at its entry too.
+        let is_blocked = pipeline.rates().get().is_some_and(|rates| rates.is_blocked(&context.client));
+        Some((client, reply, is_blocked.into()))
     }
 }
 
 impl Responding<'_> {
     /// `None` if the entry node has given up.
-    async fn send_all(mut self, reply: Reply) -> Option<()> {
+    async fn send_all(mut self, reply: Reply, violations: u32) -> Option<()> {
+        let result = Part::Response { status: 200, error_code: None, violations };
         let (part, body) = match reply {
             Reply::Events(events) => return self.send_events(events).await,
             Reply::Response(EncodedResponse { body, status, error_code }) => {
-                (Part::Response { status, error_code }, body)
+                (Part::Response { status, error_code, violations }, body)
             }
-            Reply::List(parts) => (Part::Response { status: 200, error_code: None }, parts.concat().into()),
-            // No session is opened by a forwarded message, and it is never a batch.
-            _ => (Part::Accepted, Bytes::new()),
+            Reply::List(parts) => (result, parts.concat().into()),
+            Reply::Batch(responses) => (result, response::array(responses)),
+            // No session is opened by a forwarded message.
+            _ => (Part::Accepted { violations }, Bytes::new()),
         };
         self.send(part, body).await
     }

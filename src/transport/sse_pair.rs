@@ -45,7 +45,7 @@ pub(super) const MESSAGES: &str = "/mcp/messages";
 const WAITING_MAX: usize = 4;
 
 /// A message, and its charge while it waits.
-type Posted = (Bytes, Option<Charge>);
+type Posted = (Received, Option<Charge>);
 
 /// The open event streams, by the id that their clients send.
 #[derive(Default)]
@@ -189,12 +189,22 @@ pub(super) async fn deliver(
     // While the client has its share, the pipeline decides: a response to a server request must pass.
     let budget = &service.pipeline.memory().requests;
     let charge = budget.reserve(client, message.len());
+    let message = Received::Message(message);
     let is_sent = match charge {
         Some(_) => stream.send((message, charge)).await,
         None if stream.try_send((message, None)) => true,
         None => return Err(RpcError::from(Refusal::ClientMemoryFull).into()),
     };
     Ok(is_sent.then_some(()).ok_or_else(gone)?)
+}
+
+/// Sends an `error` of another node to the client of the stream `id`.
+///
+/// # Errors
+/// 404 if this event stream is not open.
+pub(super) async fn tell(service: &HttpService, id: &str, error: Bytes) -> Result<(), Rejected> {
+    let stream = service.sse_streams.0.lock().get(id).cloned().ok_or_else(gone)?;
+    Ok(stream.send((Received::Error(error), None)).await.then_some(()).ok_or_else(gone)?)
 }
 
 fn gone() -> RpcError {
@@ -233,7 +243,7 @@ impl Link for Queues {
             Some(first) => Some(first),
             None => ready!(pin!(self.posted.recv()).poll(cx)),
         };
-        Poll::Ready(posted.map(|(message, _)| Received::Message(message)).ok_or(()))
+        Poll::Ready(posted.map(|(received, _)| received).ok_or(()))
     }
 
     fn start_send(&mut self, message: Bytes) {

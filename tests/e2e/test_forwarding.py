@@ -144,6 +144,7 @@ def unread(wire):
 def test_calls_at_a_stopped_home_get_an_error_and_the_sessions_go_on(cluster, sessions):
     clients = sessions.open(CALLS)
     (stream,) = open_streams(clients[:1])
+    beside_sse = at(sessions.enter_context(contextlib.closing(connect("sse-legacy", cluster.base))).begin(), cluster, ENTRY)
     calls = {client: client.call("busy__hang", by="stopped") for client in clients}
     # The responses of the first half have become event streams when the home stops. The others have just been sent.
     for client in clients[::2]:
@@ -166,8 +167,12 @@ def test_calls_at_a_stopped_home_get_an_error_and_the_sessions_go_on(cluster, se
         # No error status, because that would end the client.
         assert clients[1].ask(clients[1].call("busy__echo"))["error"]["data"] == {"node": HOME, "mayHaveRun": False}
         assert [list(stream) for stream in open_streams(clients[:1])] == [[]]
+        posted = beside_sse.call("busy__echo")
+        assert request(f"{cluster.url(ENTRY)}{beside_sse.path}", posted, {"Content-Type": "application/json"})[0] == 200
     finally:
         cluster.resume()
+    # A client of HTTP with SSE reads only its stream.
+    assert beside_sse.response(posted)["error"]["data"]["mayHaveRun"] is False
     for client in clients:
         wait_for("the session goes on", lambda: "result" in client.ask(client.call("busy__echo")))
     assert marks(cluster, "stopped") == CALLS, "a call was repeated"
@@ -219,15 +224,20 @@ def test_a_stream_that_broke_at_one_node_is_resumed_at_another(cluster, sessions
     assert [(event["id"], "result" in event) for event in events] == [(call["id"], True)]
 
 
-@pytest.mark.parametrize("version, has_batches", [("2025-03-26", True), ("2025-11-25", False)])
-def test_a_batch_is_served_only_if_the_revision_of_its_session_has_batches(cluster, version, has_batches):
+@pytest.mark.parametrize("version", ["2025-03-26", "2025-11-25"])
+def test_a_batch_gets_the_same_response_at_every_node(cluster, version):
     with contextlib.closing(connect("http-legacy", cluster.base, legacy=version).begin()) as client:
-        batch = [client.call("busy__flood", by=version, bytes=1, count=3), client.request("tools/list", {})]
-        # Without the header, only the home knows the revision.
+        # Without the header of the revision, only the home knows whether it has batches.
         headers = {"Content-Type": "application/json", **client.session}
-        responses = json.loads(request(f"{cluster.url(ENTRY)}/mcp", json.dumps(batch).encode(), headers)[2])
-    assert [(response["id"], "result" in response) for response in responses] == [(sent["id"], has_batches) for sent in batch]
-    assert marks(cluster, version) == has_batches
+        post = lambda node, batch: request(f"{cluster.url(node)}/mcp", json.dumps(batch).encode(), headers)[::2]
+        hang, initialized = client.call("busy__hang"), {"jsonrpc": "2.0", "method": "notifications/initialized"}
+        cancel = {"jsonrpc": "2.0", "method": "notifications/cancelled", "params": {"requestId": hang["id"]}}
+        calls = [client.call("busy__flood", bytes=1, count=3), client.request("tools/list", {})]
+        for batch in [calls, [initialized], [], [1], 33 * [initialized], *10 * [[hang, cancel]]]:
+            assert post(ENTRY, batch) == post(HOME, batch), batch
+        assert post(ENTRY, calls)[0] == (200 if version == "2025-03-26" else 400)
+        without_message(cluster, HOME, client, "DELETE")
+        assert [post(node, calls)[0] for node in (HOME, ENTRY)] == [404, 404]
 
 
 def test_the_posts_of_http_with_sse_arrive_through_any_node(cluster):
@@ -273,11 +283,13 @@ def test_the_task_of_a_process_is_found_from_every_node(cluster):
 def test_nothing_that_a_client_makes_up_is_forwarded(cluster, sessions):
     (client,) = sessions.open(1)
     with contextlib.closing(connect("http-modern", cluster.base)) as modern:
-        state = modern.ask(modern.call("old__ask"), answers=False)["result"]["requestState"].split(".")
-        before, real = forwarded(cluster.url(ENTRY)), client.session["Mcp-Session-Id"]
+        asked = modern.ask(modern.call("old__ask"), answers=False)["result"]
+        before, real, state = forwarded(cluster.url(ENTRY)), client.session["Mcp-Session-Id"], asked["requestState"].split(".")
         forged = modern.call("old__ask")
         forged["params"] |= {"requestState": ".".join([*state[:2], "0" * 40, state[3]]), "inputResponses": {}}
         assert at(modern, cluster, ENTRY).ask(forged)["error"]["code"] == -32602
+        forged["params"] |= {"requestState": asked["requestState"], "inputResponses": dict.fromkeys(asked["inputRequests"], ANSWER)}
+        assert "result" in at(modern, cluster, HOME).ask(forged)
     for made_up in (f"{HOME}.{'0' * 56}", f"{THIRD}{real[1:]}", real[:-1], f"{real}0"):
         client.session = {"Mcp-Session-Id": made_up}
         assert "session not found" in client.ask(client.call("busy__echo"))["error"]["message"]
@@ -307,7 +319,7 @@ def test_clients_that_do_not_read_hold_up_no_other_stream_of_the_link(cluster, s
 
 
 def test_the_entry_counts_the_rate_of_messages_and_the_home_that_of_a_tool(new_cluster, tmp_path):
-    limits = '[limits]\nexempt = []\nmessages_per_second = 1\nburst_s = 30\nblock_after_violations = 0\ntools = ["busy__echo=1"]\n'
+    limits = '[limits]\nexempt = []\nmessages_per_second = 1\nburst_s = 30\nblock_after_violations = 10\ntools = ["busy__echo=1"]\n'
     cluster = new_cluster(nodes=3, config=write_config(tmp_path, limits))
     cluster.script("start")
     with Sessions(cluster.base) as sessions:
@@ -328,6 +340,12 @@ def test_the_entry_counts_the_rate_of_messages_and_the_home_that_of_a_tool(new_c
         client.incoming = waiting
         assert "result" in client.response(call)
         assert refusal(ping, [HOME] * 20) == "", "the home has counted the same messages"
+        # Responses that no call waits for are refused by the home, and count against their sender at the entry.
+        at(client, cluster, ENTRY)
+        blocked = lambda node: json.loads(cluster.cli("limits", "show", "--id", str(node), "--json").stdout)["blocked"]
+        for number in range(30):
+            client.tell({"id": number, "result": {}})
+        assert blocked(ENTRY) and not blocked(HOME)
 
 
 @pytest.mark.parametrize("stopped", [HOME, ENTRY], ids=["home", "entry"])

@@ -87,7 +87,7 @@ async fn a_forwarded_call_is_authorized_and_recorded_at_its_home_but_not_counted
     let context: RequestContext = serde_json::from_str(raw(&context).get()).unwrap();
     assert_eq!(context.client.principal, "ada".into());
     let call = raw(&message(&Method::ToolsCall, Era::Modern)).into_bytes();
-    let reply = server.edge.pipeline().receive_forwarded(call, &context, Entry::default()).await;
+    let (reply, _) = server.edge.pipeline().receive_forwarded(call, &context, Entry::default()).await;
     let Reply::Events(events) = reply else { panic!("it is no call") };
     assert_eq!(
         (events.result().await.error_code, server.fake.served(), counts(&server)),

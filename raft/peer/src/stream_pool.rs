@@ -52,7 +52,8 @@ struct Link {
     in_flight: AtomicU64,
     forwarded: AtomicU64,
     failed: AtomicU64,
-    problem: Mutex<Option<String>>,
+    /// With its time, in milliseconds of this node's clock.
+    problem: Mutex<Option<(String, u64)>>,
 }
 
 /// The link over which this node forwards requests to one other node.
@@ -69,7 +70,7 @@ pub struct LinkReport {
     pub forwarded: u64,
     /// Those of them that the other node did not complete.
     pub failed: u64,
-    /// Why the last connection failed, until a new one is made.
+    /// Why the last connection failed, until the other node responds again on any connection.
     pub problem: Option<String>,
 }
 
@@ -201,7 +202,9 @@ impl StreamPool {
             let [connections, in_flight, forwarded, failed] =
                 [&link.open, &link.in_flight, &link.forwarded, &link.failed]
                     .map(|n| n.load(Ordering::Relaxed));
-            let problem = link.problem.lock().clone();
+            let responded_ms = self.0.auth.links.responded_ms(link.node);
+            let problem =
+                link.problem.lock().clone().filter(|(_, at_ms)| *at_ms >= responded_ms).map(|(text, _)| text);
             LinkReport { node: link.node, connections, in_flight, forwarded, failed, problem }
         };
         self.0.links.lock().values().map(report).collect()
@@ -231,12 +234,12 @@ impl Link {
         let (sender, mut connection) = match Box::pin(connecting).await {
             Ok(both) => both,
             Err(error) => {
-                self.note(Some(error.to_string()));
+                self.note(&auth, Some(error.to_string()));
                 made.send_replace(Some(Err(error)));
                 return;
             }
         };
-        self.note(None);
+        self.note(&auth, None);
         self.open.fetch_add(1, Ordering::Relaxed);
         made.send_replace(Some(Ok(sender)));
         let (mut silent, mut is_offered) = (pin!(silence(connection.ping_pong(), ping_time)), true);
@@ -254,19 +257,19 @@ impl Link {
         };
         self.open.fetch_sub(1, Ordering::Relaxed);
         if let Some(problem) = problem {
-            self.note(Some(format!("the connection to {address} ended: {problem}")));
+            self.note(&auth, Some(format!("the connection to {address} ended: {problem}")));
         }
     }
 
     /// Notes whether the link works, and logs when that changes.
-    fn note(&self, problem: Option<String>) {
+    fn note(&self, auth: &PeerAuth, problem: Option<String>) {
         let (node, mut known) = (self.node, self.problem.lock());
         match (&*known, &problem) {
             (None, Some(reason)) => tracing::warn!(node, reason, "cannot forward requests to another node"),
             (Some(_), None) => tracing::info!(node, "requests are forwarded to another node again"),
             _ => {}
         }
-        *known = problem;
+        *known = problem.map(|text| (text, auth.clock.uptime_ms()));
     }
 }
 

@@ -87,18 +87,7 @@ async fn run(fixture: &Fixture, name: &str, arguments: &Value, call: &Call) -> R
             vec![text("Multiple content types test:"), image, data]
         }
         "test_error_handling" => return failed("This tool intentionally returns an error for testing"),
-        "test_tool_with_logging" => {
-            for step in ["Tool execution started", "Tool processing data", "Tool execution completed"] {
-                call.log(step).await;
-                tokio::time::sleep(STEP).await;
-            }
-            // In a session the SDK sends log messages on the GET stream, and the suite waits for them only
-            // 200 ms after the result. On a busy machine, that stream may take longer to open.
-            if !call.is_modern() {
-                tokio::time::sleep(LOG_TIME).await;
-            }
-            vec![text("logged three times")]
-        }
+        "test_tool_with_logging" => vec![log_three_times(call).await],
         "test_tool_with_progress" => {
             for done in [0, 50, 100] {
                 call.progress(done).await;
@@ -261,4 +250,17 @@ fn choices() -> Value {
         "untitledMulti": { "type": "array", "items": { "type": "string", "enum": plain } },
         "titledMulti": { "type": "array", "items": { "anyOf": titled } },
     })
+}
+
+async fn log_three_times(call: &Call) -> Value {
+    for step in ["Tool execution started", "Tool processing data", "Tool execution completed"] {
+        call.log(step).await;
+        tokio::time::sleep(STEP).await;
+    }
+    // In a session the SDK sends log messages on the GET stream, and the suite waits for them only 200 ms after
+    // the result. On a busy machine, that stream may take longer to open.
+    if !call.is_modern() {
+        tokio::time::sleep(LOG_TIME).await;
+    }
+    text("logged three times")
 }
