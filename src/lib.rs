@@ -10,6 +10,7 @@ pub mod node;
 
 pub mod cluster;
 
+pub mod access;
 pub mod admin;
 pub mod transport;
 

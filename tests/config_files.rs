@@ -105,6 +105,7 @@ const HANDED_ON: &[(&str, &str)] = &[
     ("admin.listen", "admin_listen"),
     ("peer.advertise", "peer_advertise"),
     ("connections.insecure", "is_insecure_bind"),
+    ("access.mode", "is_access_required"),
     ("admin.token_file", "admin_token_file"),
 ];
 

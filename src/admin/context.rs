@@ -7,6 +7,7 @@ use super::state::NodeState;
 use super::token::AdminToken;
 use crate::admission::CurrentRates;
 use crate::auth::host_check::HostCheck;
+use crate::pipeline::Snapshots;
 
 /// State shared by the routes.
 pub struct Admin {
@@ -20,4 +21,6 @@ pub struct Admin {
     pub reload: ReloadHandle,
     /// Limits on the rates of single clients, if they are on.
     pub rates: CurrentRates,
+    /// The routes, keys and roles in effect.
+    pub snapshots: Snapshots,
 }

@@ -31,6 +31,7 @@ impl NodeState {
             (Metric::Ready, self.reasons(replica, &view).is_empty().into()),
             (Metric::HasLeader, replica.quorum_ok.into()),
             (Metric::IsLeader, (replica.leader == Some(replica.node)).into()),
+            (Metric::RolesRevision, self.access().revision),
             (Metric::RaftTerm, replica.term),
             (Metric::RaftElections, replica.term - first_term),
             (Metric::RaftCommitted, replica.committed),

@@ -4,18 +4,18 @@ use std::sync::Arc;
 
 use axum::Json;
 use axum::Router;
-use axum::extract::{Request, State};
+use axum::extract::State;
 use axum::http::{HeaderMap, StatusCode, Uri, header};
-use axum::middleware::{Next, from_fn_with_state};
+use axum::middleware::from_fn_with_state;
 use axum::response::{IntoResponse, Response};
 use axum::routing::{MethodRouter, get, post};
 use serde::Serialize;
 
 use super::cluster_metrics::Nodes;
 use super::context::Admin;
-use super::handlers::{budget, limits, nodes, quota, request, upstreams};
+use super::entrance;
+use super::handlers::{access, budget, keys, limits, nodes, quota, upstreams};
 use super::health::NotReady;
-use super::socket::ByOwner;
 use super::state::NodeState;
 use crate::api::{Members, Status};
 use crate::telemetry::metrics::{Format, Group};
@@ -40,13 +40,17 @@ impl Admin {
             .route("/cluster/quota", get(quota::show).post(quota::set))
             .route("/cluster/budget", get(budget::show).post(budget::set))
             .route("/cluster/limits", get(limits::show).post(limits::unblock))
+            .route("/cluster/keys", get(keys::list).post(keys::add))
+            .route("/cluster/keys/remove", post(keys::remove))
+            .route("/cluster/access", get(access::show).post(access::apply))
+            .route("/cluster/access/explain", post(access::explain))
             .route("/cluster/upstreams", get(upstreams::show))
             .route("/cluster/tools", get(upstreams::tools))
             .route("/cluster/reload", post(upstreams::reload))
             .route("/cluster/drain", post(nodes::drain))
             .route("/cluster/transfer", post(nodes::transfer))
             .route("/cluster/remove", post(nodes::remove))
-            .layer(from_fn_with_state(admin.clone(), refuse_foreign));
+            .layer(from_fn_with_state(admin.clone(), entrance::guard));
         // Health checks come from any orchestrator, with any host name.
         Router::new()
             .route("/livez", get(|| async { "ok\n" }))
@@ -54,18 +58,6 @@ impl Admin {
             .route("/health", get(ready))
             .merge(cluster)
             .with_state(admin)
-    }
-}
-
-async fn refuse_foreign(State(admin): State<Arc<Admin>>, request: Request, next: Next) -> Response {
-    // No page can reach the operator's socket.
-    let is_owner = request.extensions().get::<ByOwner>().is_some();
-    match admin.host_check.check(request.uri(), request.headers()) {
-        Err(foreign) if !is_owner => {
-            admin.host_check.log_once(&foreign);
-            request::AdminRefusal(StatusCode::FORBIDDEN, foreign.to_string()).into_response()
-        }
-        _ => next.run(request).await,
     }
 }
 

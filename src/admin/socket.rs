@@ -1,5 +1,5 @@
-//! The operator's socket: a file in the node's data directory. Clients cannot use up its connections, and it
-//! needs no token, because only the user of the node and root may open it.
+//! The operator's socket: a file in the node's data directory. Clients cannot use up its connections. It
+//! needs the admin token, because the programs of upstreams run as the same user.
 
 use std::fs::{self, File, Permissions};
 use std::io;
@@ -7,18 +7,12 @@ use std::os::fd::AsRawFd as _;
 use std::os::unix::fs::PermissionsExt as _;
 use std::path::{Path, PathBuf};
 
-use axum::Router;
-use axum::extract::Extension;
 use tokio::net::UnixListener;
 
 /// Its file in the data directory of the node.
 const FILE: &str = "admin.sock";
 /// The longest path that the system takes for a socket.
 const PATH_BYTES_MAX: usize = 107;
-
-/// Mark of a request that came through the socket.
-#[derive(Clone, Copy)]
-pub(super) struct ByOwner;
 
 /// The socket's path in `node_dir`. A long one leads through the directory, which must stay open until the
 /// path was used.
@@ -32,11 +26,6 @@ pub fn socket_path(node_dir: &Path) -> io::Result<(PathBuf, Option<File>)> {
     }
     let dir = File::open(node_dir)?;
     Ok((format!("/proc/self/fd/{}/{FILE}", dir.as_raw_fd()).into(), Some(dir)))
-}
-
-/// The routes for the socket: they ask for no token.
-pub fn for_owner(routes: Router) -> Router {
-    routes.layer(Extension(ByOwner))
 }
 
 /// Opens the socket in `node_dir`. It replaces a file that a killed node has left, so this process must hold

@@ -13,8 +13,8 @@ use super::cluster_metrics::Nodes;
 use super::health::{NotReady, Readiness, is_draining};
 use crate::admission::Gate;
 use crate::api::{
-    ClusterSummary, Connections, Health, Latency, Link, Member, MemberRole, NodeCounts, NodeSummary, Serving,
-    State, Status, Throughput, Upstream,
+    AccessSummary, CertificateEnd, ClusterSummary, Connections, Health, Latency, Link, Member, MemberRole,
+    NodeCounts, NodeSummary, Serving, State, Status, Throughput, Upstream,
 };
 use crate::monitor::{Capacity, ClusterMetrics, Contact, LastMessage, MetricsMessage, Recorder};
 use crate::telemetry::Collector;
@@ -38,6 +38,8 @@ pub struct NodeState {
     pub first_term: OnceLock<u64>,
     /// Whether the node is ready for new clients.
     pub readiness: Readiness,
+    /// Whether clients need a credential.
+    pub is_access_required: bool,
     /// The name that the configuration gives the cluster.
     pub cluster_name: String,
     /// Address at which clients reach this node.
@@ -179,7 +181,17 @@ impl NodeState {
         let connections = self.connections(&nodes);
         let upstreams = self.upstreams.health().into_iter();
         let total = |metric| Some(self.recorder.metrics().total(metric));
+        let access = self.access();
+        let is_cut_off = !replica.quorum_ok && access.keys + access.revision > 0;
+        let last_access = is_cut_off.then(|| {
+            format!(
+                "without a majority, node {} goes on with its last keys and roles ({access})",
+                replica.node
+            )
+        });
+        let warnings = files_warning(&nodes, &connections).into_iter().chain(last_access);
         Status {
+            access,
             health: own.health,
             leader: leader(&replica),
             nodes: NodeCounts { ready, total: members.len() },
@@ -189,7 +201,10 @@ impl NodeState {
                 })
                 .collect(),
             problems: self.problems(&replica),
-            warnings: files_warning(&nodes, &connections).into_iter().chain((self.differences)()).collect(),
+            warnings: warnings
+                .chain((self.differences)())
+                .chain(self.certificate_warnings(&replica))
+                .collect(),
             connections,
             members,
             cluster: ClusterSummary {
@@ -222,9 +237,34 @@ impl NodeState {
                 refused: self.recorder.metrics().by_label(Metric::MessagesRefused),
             },
             links: self.links(),
+            certificate: certificate_end(self.recorder.metrics().total(Metric::CertificateExpiry)),
             store: Some(replica.store),
             peer_port: Some(replica.turned_away),
         }
+    }
+
+    /// The keys and roles in the ledger of this node.
+    pub(super) fn access(&self) -> AccessSummary {
+        let ledger = self.replica.view().ledger.clone();
+        AccessSummary {
+            mode: if self.is_access_required { "required" } else { "open" }.to_owned(),
+            keys: ledger.keys().len() as u64,
+            revision: ledger.roles().map_or(0, |file| file.revision),
+        }
+    }
+
+    /// A line for each node whose TLS certificate expires soon.
+    fn certificate_warnings(&self, replica: &ReplicaStatus) -> Vec<String> {
+        let own = (replica.node, self.recorder.metrics().total(Metric::CertificateExpiry));
+        let others = replica.peers.iter().filter_map(|peer| {
+            let message = self.cluster.last_message(peer.id, clock::monotonic_ms()).message?;
+            Some((peer.id, message.report.total(Metric::CertificateExpiry)))
+        });
+        let warning = |(node, unix_us)| {
+            let end = certificate_end(unix_us).filter(|end| end.is_near())?;
+            Some(format!("the TLS certificate of node {node} {end}"))
+        };
+        [own].into_iter().chain(others).filter_map(warning).collect()
     }
 
     /// The links to members over which this node has forwarded requests.
@@ -303,6 +343,11 @@ impl NodeState {
         members.sort_by_key(|member| member.id);
         members
     }
+}
+
+/// The end of a certificate, from the value of its metric.
+fn certificate_end(unix_us: u64) -> Option<CertificateEnd> {
+    (unix_us > 0).then(|| CertificateEnd::new(unix_us / 1000, clock::unix_ms()))
 }
 
 /// A warning if the nodes could hold more of the cluster's limit with more open files.

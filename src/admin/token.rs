@@ -1,7 +1,7 @@
 //! The admin token. Every user who can read its file can change the cluster.
 //!
-//! The file is made by `init` (0600) and read once at start. Compared in constant time; never logged, never
-//! shown.
+//! `init` derives it from the cluster secret, so all nodes have the same. Its file (0600) is read once at
+//! start. It is compared in constant time, and never logged or shown.
 
 use std::path::{Path, PathBuf};
 
@@ -9,6 +9,8 @@ use axum::http::HeaderMap;
 use axum::http::header::AUTHORIZATION;
 use erlmcp_peer::random;
 use ring::hmac;
+
+use crate::auth::bearer_token;
 
 /// Why the token file cannot be used.
 #[derive(Debug, thiserror::Error)]
@@ -66,12 +68,8 @@ impl AdminToken {
     #[must_use]
     pub fn admits(&self, headers: &HeaderMap) -> bool {
         let presented = headers.get(AUTHORIZATION).and_then(|value| value.to_str().ok());
-        let token = presented
-            .and_then(|value| value.split_once(' '))
-            .filter(|(scheme, _)| scheme.eq_ignore_ascii_case("bearer"));
-        token.is_some_and(|(_, token)| {
-            hmac::verify(&self.key, token.trim().as_bytes(), self.tag.as_ref()).is_ok()
-        })
+        let token = presented.and_then(bearer_token);
+        token.is_some_and(|token| hmac::verify(&self.key, token.as_bytes(), self.tag.as_ref()).is_ok())
     }
 }
 

@@ -10,8 +10,8 @@ use tokio::sync::{broadcast, watch};
 use super::state::NodeState;
 use crate::api::Status;
 use crate::mcp::{
-    CallResult, Caller, Catalog, Era, Event, Item, List, Method, Notification, Provider, RawJson, RawObject,
-    Request, Responder, RpcError, Served, ServerCapabilities, raw, text_result,
+    CallResult, Caller, Catalog, Era, Event, Item, List, Method, NODE_PROVIDER, Notification, Provider,
+    RawJson, RawObject, Request, Responder, RpcError, Served, ServerCapabilities, raw, text_result,
 };
 
 const ECHO: &str = "echo";
@@ -45,7 +45,7 @@ impl NodeTools {
 
 impl Provider for NodeTools {
     fn name(&self) -> &'static str {
-        "erlmcp"
+        NODE_PROVIDER
     }
 
     fn catalog(&self, _: Era) -> watch::Receiver<Arc<Catalog>> {

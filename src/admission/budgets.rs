@@ -4,6 +4,7 @@ use erlmcp_ledger::CLUSTER_BUDGET;
 
 use super::Gate;
 use crate::api::UPSTREAM_BUDGET;
+use crate::auth::Principal;
 
 /// One budget. Without a cluster nothing is limited by it.
 #[derive(Clone, Default)]
@@ -28,5 +29,14 @@ impl SharedBudget {
     /// Milliseconds until the next one is allowed.
     pub fn take(&self) -> Result<(), u64> {
         self.0.as_ref().map_or(Ok(()), |(gate, name)| gate.take(name))
+    }
+
+    /// Counts a message against the budget that has the name of `principal`, in the cluster of this one.
+    ///
+    /// # Errors
+    /// Milliseconds until the next one is allowed.
+    pub fn take_of(&self, principal: &Principal) -> Result<(), u64> {
+        let gate = self.0.as_ref().filter(|_| !principal.is_anonymous());
+        gate.map_or(Ok(()), |(gate, _)| gate.take(principal.name()))
     }
 }

@@ -8,8 +8,8 @@ use serde::{Deserialize, Serialize};
 /// Beginning of the name of an upstream's budget; the name of the upstream follows.
 pub const UPSTREAM_BUDGET: &str = "upstream:";
 
-/// Units of a rate: the letter, and its seconds.
-const UNITS: [(&str, u32); 4] = [("s", 1), ("m", 60), ("h", 3_600), ("d", 86_400)];
+/// Units of time: the letter, and its seconds.
+pub const TIME_UNITS: [(&str, u32); 4] = [("s", 1), ("m", 60), ("h", 3_600), ("d", 86_400)];
 
 /// A number of requests in a time, written as `5000/h`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -24,13 +24,13 @@ pub struct Rate {
 /// One budget.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct BudgetEntry {
-    /// `cluster`, or `upstream:` and the name of the upstream.
+    /// `cluster`, `upstream:NAME` or `key:NAME`.
     pub name: String,
     /// Requests in the long run.
     pub rate: Rate,
     /// Requests at once after a pause.
     pub burst: u32,
-    /// Whether the responding node has this upstream.
+    /// Whether the responding node has this upstream or key.
     pub configured: bool,
     /// Requests of the last 10 s that were let through, by all nodes together.
     pub used_10s: u64,
@@ -61,7 +61,7 @@ pub struct BudgetReport {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct SetBudget {
-    /// `cluster`, or `upstream:` and the name of the upstream.
+    /// `cluster`, `upstream:NAME` or `key:NAME`.
     pub name: String,
     /// The new rate; without one the budget is removed.
     #[serde(default, skip_serializing_if = "Option::is_none")]
@@ -76,7 +76,7 @@ impl FromStr for Rate {
 
     fn from_str(text: &str) -> Result<Rate, String> {
         let rate = text.split_once('/').and_then(|(count, unit)| {
-            let per_s = UNITS.iter().find(|(letter, _)| *letter == unit).map(|(_, seconds)| *seconds)?;
+            let per_s = TIME_UNITS.iter().find(|(letter, _)| *letter == unit).map(|(_, seconds)| *seconds)?;
             Some(Rate { count: count.parse().ok().filter(|count| *count > 0)?, per_s })
         });
         rate.ok_or_else(|| format!("{text:?} is not a rate such as 10/s, 60/m, 5000/h or 100000/d"))
@@ -99,7 +99,7 @@ impl From<Rate> for String {
 
 impl fmt::Display for Rate {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match UNITS.iter().find(|(_, seconds)| *seconds == self.per_s) {
+        match TIME_UNITS.iter().find(|(_, seconds)| *seconds == self.per_s) {
             Some((letter, _)) => write!(f, "{}/{letter}", self.count),
             None => write!(f, "{} in {} s", self.count, self.per_s),
         }
@@ -115,7 +115,11 @@ impl fmt::Display for BudgetReport {
             );
         }
         for BudgetEntry { name, rate, burst, configured, used_10s, nodes } in &self.budgets {
-            let missing = if *configured { "" } else { "; this node has no such upstream" };
+            let missing = match configured {
+                true => "",
+                false if name.starts_with(UPSTREAM_BUDGET) => "; this node has no such upstream",
+                false => "; there is no such key",
+            };
             writeln!(
                 f,
                 "{name}: {rate}, at most {burst} at once; {used_10s} used in the last 10 s{missing}"

@@ -6,7 +6,9 @@
 //! other side did not send it, which differs from 0. Each part formats itself as a line for people; a part
 //! without data is an empty line. Independent of sockets and of the node.
 
+mod access;
 mod budget;
+mod certificate;
 mod limits;
 mod members;
 mod metrics;
@@ -20,7 +22,12 @@ mod status;
 mod tests;
 mod upstreams;
 
-pub use budget::{BudgetEntry, BudgetNode, BudgetReport, Rate, SetBudget, UPSTREAM_BUDGET};
+pub use access::{
+    AccessSummary, AddKey, AppliedRoles, ApplyRoles, Explain, Explanation, KeyEntry, KeyList, RemoveKey,
+    RightsChange, RolesReport,
+};
+pub use budget::{BudgetEntry, BudgetNode, BudgetReport, Rate, SetBudget, TIME_UNITS, UPSTREAM_BUDGET};
+pub use certificate::CertificateEnd;
 pub use erlmcp_peer::{LinkReport as Link, TurnedAway as PeerPort};
 pub use erlmcp_raft::StoreStatus as Store;
 pub use limits::{BlockedAddress, LimitsReport, RefusedAddress, Unblock};

@@ -4,12 +4,13 @@ use std::fmt;
 
 use serde::{Deserialize, Serialize};
 
+use super::certificate::CertificateEnd;
 use super::members::{Load, Member};
 use super::metrics::{Connections, Serving, plural};
 use super::since::since;
 use super::states::{Health, State};
 use super::upstreams::{HealthState, Upstream};
-use super::{Link, PeerPort, Store};
+use super::{AccessSummary, Link, PeerPort, Store};
 
 /// Broken upstreams that have a line each, so that a status fits on a screen.
 const BROKEN_SHOWN_MAX: usize = 5;
@@ -56,11 +57,16 @@ pub struct Status {
     /// Milliseconds since a majority last responded to the leader, as far as this node knows. After half a
     /// lease the node is not ready. `None` also if there was no such response since the start.
     pub majority_contact_ms: Option<u64>,
+    /// The API keys and roles that this node applies.
+    pub access: AccessSummary,
     /// Sessions and calls of clients.
     pub serving: Serving,
     /// Links over which this node has forwarded requests to the nodes that have their sessions or calls.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub links: Vec<Link>,
+    /// End of this node's TLS certificate; `None` without TLS.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub certificate: Option<CertificateEnd>,
     /// The store of this node.
     pub store: Option<Store>,
     /// Requests and connections that this node's peer port refused.
@@ -152,8 +158,10 @@ impl Status {
         let mut lines = vec![
             ("cluster", if id.is_empty() { name.clone() } else { format!("{name}, id {id}") }),
             ("raft", self.consensus()),
+            ("access", self.access.to_string()),
             ("this node", self.connections.to_string()),
             ("", self.serving.to_string()),
+            ("certificate", self.certificate.map(|end| end.to_string()).unwrap_or_default()),
         ];
         lines.retain(|(_, text)| !text.is_empty());
         let labels = ["forwarded"].into_iter().chain(std::iter::repeat(""));

@@ -88,6 +88,11 @@ const STATUS: &str = r#"{
   "last_log": 122,
   "lag": 1,
   "majority_contact_ms": 80,
+  "access": {
+    "mode": "required",
+    "keys": 2,
+    "revision": 1
+  },
   "serving": {
     "sessions": 0,
     "sessions_evicted": 0,

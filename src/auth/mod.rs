@@ -5,4 +5,11 @@ pub mod client_address;
 pub mod host_check;
 mod principal;
 
-pub use principal::{Client, ClientKey, Principal};
+pub use principal::{ANONYMOUS, Client, ClientKey, Principal};
+
+/// The token in the value of an `Authorization` header; `None` unless its scheme is `Bearer`.
+#[must_use]
+pub fn bearer_token(authorization: &str) -> Option<&str> {
+    let (scheme, token) = authorization.split_once(' ')?;
+    scheme.eq_ignore_ascii_case("bearer").then(|| token.trim())
+}

@@ -63,12 +63,11 @@ pub(super) async fn transfer(args: &TransferArgs) -> Result<String, CliError> {
 pub(super) async fn reload(args: &ReloadArgs) -> Result<String, CliError> {
     let ReloadArgs { dry_run, operate: args } = args;
     let candidates = client::for_action(args, None)?;
-    let token = args.token_file.as_deref();
     let body = json!(Reload { dry_run: *dry_run });
     let (mut said, mut responses, mut silent) = (String::new(), Vec::new(), None);
     for candidate in &candidates {
         let candidate = std::slice::from_ref(candidate);
-        let response = client::operate(candidate, token, "/cluster/reload", Some(&body)).await;
+        let response = client::operate(candidate, "/cluster/reload", Some(&body)).await;
         let (url, response) = match response {
             Err(error @ CliError::NoNode { .. }) => {
                 silent = Some(error);
@@ -98,7 +97,7 @@ pub(super) async fn act<T: DeserializeOwned>(
     body: &Value,
     draw: impl FnOnce(&str, T) -> String,
 ) -> Result<String, CliError> {
-    let (url, response) = client::operate(candidates, args.token_file.as_deref(), path, Some(body)).await?;
+    let (url, response) = client::operate(candidates, path, Some(body)).await?;
     if args.json {
         return Ok(format!("{:#}\n", client::accepted(&url, &response)?));
     }

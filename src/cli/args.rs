@@ -9,11 +9,11 @@ use std::path::PathBuf;
 use clap::{Args, Parser, Subcommand};
 use clap_complete::Shell;
 
-use crate::api::Rate;
+use crate::api::{Rate, TIME_UNITS};
 use crate::config::NODE_ID_MAX;
 
 const EXIT_CODES: &str = "Exit codes: 0 done; 1 failed; 2 wrong usage; \
-78 refused to open a client port beyond this machine without --insecure.";
+78 refused to open a client port beyond this machine without TLS and API keys.";
 
 /// A cluster of nodes that acts as one MCP server.
 #[derive(Debug, Parser)]
@@ -36,7 +36,7 @@ pub(super) enum Command {
         In a container: erlmcp-node start --init --id 1 --data-dir /data\n\
         SIGTERM or Ctrl-C lets calls in flight finish, then stops. A second signal stops at once.\n\n\
         Exit codes: 0 stopped by a signal; 1 failed; 2 wrong usage; 78 refused to open a client port beyond \
-        this machine without --insecure.")]
+        this machine without TLS and API keys.")]
     Start(StartArgs),
     /// Show the state of the cluster
     #[command(after_help = "Example: erlmcp-node status --watch\n\
@@ -66,7 +66,13 @@ pub(super) enum Command {
     /// Show or set the cluster's connection limit
     #[command(subcommand)]
     Quota(QuotaCommand),
-    /// Show or set how many requests the cluster sends to an upstream
+    /// Add, list or remove the API keys of clients
+    #[command(subcommand)]
+    Key(KeyCommand),
+    /// Apply, show or explain the roles, which say who may use what
+    #[command(subcommand)]
+    Access(AccessCommand),
+    /// Show or set a rate over all nodes: for an upstream, an API key, or all messages
     #[command(subcommand)]
     Budget(BudgetCommand),
     /// Show or unblock addresses that a node refuses because they send too much
@@ -166,6 +172,9 @@ pub(super) struct ClientArgs {
     /// responds]
     #[arg(long, value_name = "URL", env = "ERLMCP_URL")]
     pub(super) url: Option<String>,
+    /// File with the admin token, for a node of another machine that requires access
+    #[arg(long, value_name = "FILE", requires = "url")]
+    pub(super) token_file: Option<PathBuf>,
     /// Number of the node to ask
     #[arg(long, value_name = "N", conflicts_with = "url", value_parser = node_id)]
     pub(super) id: Option<u64>,
@@ -248,12 +257,82 @@ pub(super) struct TransferArgs {
 }
 
 #[derive(Debug, Subcommand)]
+pub(super) enum KeyCommand {
+    /// Make a key and print it. The cluster keeps only its hash, so it cannot be shown again
+    #[command(after_help = "Example: erlmcp-node key add ci --expires 90d")]
+    Add {
+        /// Name of the key: letters, digits, '.', '_', '-' or '@'. Roles and budgets call it key:NAME
+        name: String,
+        /// Time until it expires, in seconds (s), minutes (m), hours (h) or days (d) [default: never]
+        #[arg(long, value_name = "TIME", value_parser = seconds)]
+        expires: Option<u64>,
+        #[command(flatten)]
+        operate: AdminArgs,
+    },
+    /// List the names and times of the keys
+    #[command(after_help = "Example: erlmcp-node key list --json")]
+    List(AdminArgs),
+    /// Remove a key. Its sessions and streams end on every node
+    #[command(after_help = "Example: erlmcp-node key remove ci")]
+    Remove {
+        /// Name of the key
+        name: String,
+        #[command(flatten)]
+        operate: AdminArgs,
+    },
+}
+
+#[derive(Debug, Subcommand)]
+pub(super) enum AccessCommand {
+    /// Replace the roles of the cluster, and show who gains and loses what
+    #[command(after_help = "Example: erlmcp-node access apply access.toml --dry-run\n\
+        After the first file, nothing is allowed without a rule. A small file:\n\n  \
+        [[role]]\n  name = \"dev\"\n  members = [\"key:ci\"]\n  \
+        allow = [{ upstream = \"github\", tools = [\"*\"], read_only = true }]")]
+    Apply {
+        /// The roles and endpoints, in TOML
+        file: PathBuf,
+        /// Only show what would change
+        #[arg(long)]
+        dry_run: bool,
+        #[command(flatten)]
+        operate: AdminArgs,
+    },
+    /// Print the roles file that is in effect
+    #[command(after_help = "Example: erlmcp-node access show > access.toml")]
+    Show(AdminArgs),
+    /// Name the rule that decides whether a client may use a tool, prompt or resource
+    #[command(after_help = "Example: erlmcp-node access explain key:ci github__create_issue")]
+    Explain {
+        /// key:NAME, or anonymous
+        principal: String,
+        /// The tool, prompt or resource, as clients see it
+        name: String,
+        /// Decide for the endpoint /mcp/NAME
+        #[arg(long, value_name = "NAME")]
+        endpoint: Option<String>,
+        #[command(flatten)]
+        operate: AdminArgs,
+    },
+}
+
+/// A time such as `90d`, in seconds.
+fn seconds(text: &str) -> Result<u64, String> {
+    let of_unit = |(unit, unit_s): (&str, u32)| {
+        Some(u64::from(text.strip_suffix(unit)?.parse::<u32>().ok()?) * u64::from(unit_s))
+    };
+    let time_s = TIME_UNITS.into_iter().find_map(of_unit).filter(|time_s| *time_s > 0);
+    time_s.ok_or_else(|| "it must be a time such as 90d, 12h, 30m or 60s".to_owned())
+}
+
+#[derive(Debug, Subcommand)]
 pub(super) enum BudgetCommand {
     /// Show the budgets, their use, and the share of each node
     #[command(after_help = "Example: erlmcp-node budget show --json")]
     Show(ClientArgs),
-    /// Limit the requests to an upstream, or all messages, over all nodes together
+    /// Limit the requests to an upstream, the messages of an API key, or all messages, over all nodes together
     #[command(after_help = "Example: erlmcp-node budget set github --rate 5000/h --burst 100\n\
+        Example: erlmcp-node budget set key:ci --rate 100/s\n\
         Example: erlmcp-node budget set cluster --rate 20000/s\n\
         A budget is divided among the nodes by demand, so one node can use nearly all of it.\n\
         Further requests get an error with the time until the next one is allowed.\n\
@@ -266,7 +345,7 @@ pub(super) enum BudgetCommand {
 
 #[derive(Args, Debug)]
 pub(super) struct SetBudgetArgs {
-    /// Name of an upstream, or "cluster" for all messages of clients
+    /// Name of an upstream, key:NAME for an API key, or "cluster" for all messages of clients
     #[arg(value_name = "NAME")]
     pub(super) name: String,
     /// Requests per second (s), minute (m), hour (h) or day (d), for example 5000/h
@@ -281,7 +360,7 @@ pub(super) struct SetBudgetArgs {
 
 #[derive(Args, Debug)]
 pub(super) struct RemoveBudgetArgs {
-    /// Name of an upstream, or "cluster" for all messages of clients
+    /// Name of an upstream, key:NAME for an API key, or "cluster" for all messages of clients
     #[arg(value_name = "NAME")]
     pub(super) name: String,
     #[command(flatten)]

@@ -10,6 +10,7 @@ use super::client;
 use super::error::CliError;
 use super::paint::printable_lines;
 use super::status::page;
+use crate::access::KEY_PREFIX;
 use crate::api::{BudgetReport, SetBudget, UPSTREAM_BUDGET};
 
 /// Path of the report and of the request.
@@ -31,7 +32,7 @@ pub(super) async fn remove(args: &RemoveBudgetArgs) -> Result<String, CliError> 
 
 /// The name in the ledger; people may write it too.
 fn name(budget: &str) -> String {
-    if budget == CLUSTER_BUDGET || budget.starts_with(UPSTREAM_BUDGET) {
+    if budget == CLUSTER_BUDGET || budget.starts_with(UPSTREAM_BUDGET) || budget.starts_with(KEY_PREFIX) {
         return budget.to_owned();
     }
     format!("{UPSTREAM_BUDGET}{budget}")

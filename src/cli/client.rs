@@ -29,11 +29,15 @@ pub(super) struct Candidate {
     pub(super) url: String,
     /// Its data directory with the socket for operators, if it is on this machine.
     pub(super) node_dir: Option<PathBuf>,
+    /// The file with its admin token, if one is known.
+    pub(super) token_file: Option<PathBuf>,
 }
 
 /// The nodes to ask for a page: those of this machine, then those of the configuration.
 pub(super) fn for_view(args: &ClientArgs) -> Result<Vec<Candidate>, CliError> {
-    views(args.url.as_deref(), args.id, &args.config)
+    let mut all = views(args.url.as_deref(), args.id, &args.config)?;
+    all.iter_mut().filter(|_| args.url.is_some()).for_each(|one| one.token_file.clone_from(&args.token_file));
+    Ok(all)
 }
 
 pub(super) fn views(
@@ -42,7 +46,7 @@ pub(super) fn views(
     args: &ConfigArgs,
 ) -> Result<Vec<Candidate>, CliError> {
     if let Some(url) = url {
-        return Ok(vec![Candidate { id, url: node_url(url)?, node_dir: None }]);
+        return Ok(vec![Candidate { id, url: node_url(url)?, ..Candidate::default() }]);
     }
     let mut found = known_nodes(args, id)?;
     found.sort_by_key(|candidate| candidate.node_dir.is_none());
@@ -60,9 +64,13 @@ pub(super) fn for_action(args: &AdminArgs, first: Option<u64>) -> Result<Vec<Can
     };
     let url = node_url(url)?;
     // The address of a node of this machine stands for its socket.
-    let known = here.into_iter().find(|candidate| candidate.url == by_number(&url));
-    let Candidate { id, node_dir, .. } = known.unwrap_or_default();
-    Ok(vec![Candidate { id, url, node_dir: node_dir.filter(|_| args.token_file.is_none()) }])
+    let known =
+        here.into_iter().find(|candidate| without_scheme(&candidate.url) == without_scheme(&by_number(&url)));
+    let known = Candidate { url, ..known.unwrap_or_default() };
+    Ok(vec![match &args.token_file {
+        Some(file) => Candidate { node_dir: None, token_file: Some(file.clone()), ..known },
+        None => known,
+    }])
 }
 
 /// The value of `--url`, which messages repeat. So it must not hold a password.
@@ -100,10 +108,12 @@ fn known_nodes(args: &ConfigArgs, id: Option<u64>) -> Result<Vec<Candidate>, Cli
         let config = Config::load(id, &sources)?;
         let listed = first.nodes.iter().find(|node| node.id == id).and_then(|node| node.http.as_ref());
         let url = listed.map_or_else(|| base_url(config.http_listen), |http| format!("http://{http}"));
+        let url = if config.sections.tls.is_on() { url.replacen("http", "https", 1) } else { url };
         found.push(Candidate {
             id: Some(id),
             url,
             node_dir: Some(config.node_dir).filter(|_| here.contains(&id)),
+            token_file: Some(config.admin_token_file).filter(|_| here.contains(&id)),
         });
     }
     Ok(found)
@@ -131,20 +141,33 @@ fn base_url(listen: SocketAddr) -> String {
 
 /// Copy of the address with a numeric loopback address, as in configurations.
 fn by_number(url: &str) -> String {
-    url.replacen("http://localhost:", "http://127.0.0.1:", 1)
+    url.replacen("://localhost:", "://127.0.0.1:", 1)
+}
+
+fn without_scheme(url: &str) -> &str {
+    url.strip_prefix("http://").or_else(|| url.strip_prefix("https://")).unwrap_or_default()
 }
 
 /// Asks the candidates for a page, in turn, and returns the first response with its URL.
 pub(super) async fn get(candidates: &[Candidate], path: &str) -> Result<(String, HttpResponse), CliError> {
     let mut silent = Vec::new();
     for candidate in candidates {
-        if let Some(dir) = &candidate.node_dir
-            && let Ok(response) = send(Endpoint::Socket(dir), path, None).await
+        let token = candidate.token_file.as_deref().map(read_token);
+        if let (Some(dir), Some(Ok(token))) = (&candidate.node_dir, &token)
+            && let Ok(response) = send(Endpoint::Socket(dir, token), path, None).await
+            && response.status != http::StatusCode::UNAUTHORIZED
         {
             return Ok((candidate.url.clone(), response));
         }
-        // A user who may not use the socket can still read by HTTP.
-        match send(Endpoint::Url(&candidate.url, None), path, None).await {
+        // A user who may not use the socket can still read by HTTP. Any process may have the port of a node
+        // that has stopped, so only a token that the user has named goes there.
+        let token = token.filter(|_| candidate.node_dir.is_none()).transpose()?;
+        match send(Endpoint::Url(&candidate.url, token.as_deref()), path, None).await {
+            // The node wants TLS or the token there. It may be about to open its socket.
+            Ok(response) if candidate.node_dir.is_some() && matches!(response.status.as_u16(), 400 | 401) => {
+                let reason = "its socket or its admin token cannot be used; run this as the user of the node";
+                silent.push((candidate.url.clone(), reason.to_owned()));
+            }
             Ok(response) => return Ok((candidate.url.clone(), response)),
             Err(CallError::Unreachable { url, reason }) => silent.push((url, reason)),
             Err(other) => return Err(other.into()),
@@ -154,21 +177,20 @@ pub(super) async fn get(candidates: &[Candidate], path: &str) -> Result<(String,
 }
 
 /// Sends a request of an operator to the first candidate that is there: an action if it has a body, otherwise
-/// a view. Without a socket it needs the token in `token_file`.
+/// a view.
 pub(super) async fn operate(
     candidates: &[Candidate],
-    token_file: Option<&Path>,
     path: &str,
     body: Option<&Value>,
 ) -> Result<(String, HttpResponse), CliError> {
     let mut silent = Vec::new();
-    for Candidate { url, node_dir, .. } in candidates {
+    for Candidate { url, node_dir, token_file, .. } in candidates {
         let body = body.map(|body| body.to_string().into_bytes());
-        let response = match (node_dir, token_file) {
-            (Some(dir), _) => send(Endpoint::Socket(dir), path, body).await,
-            (None, Some(file)) => send(Endpoint::Url(url, Some(&read_token(file)?)), path, body).await,
-            (None, None) => return Err(CliError::NeedsToken { url: url.clone() }),
-        };
+        let token =
+            read_token(token_file.as_ref().ok_or_else(|| CliError::NeedsToken { url: url.clone() })?)?;
+        let endpoint =
+            node_dir.as_ref().map_or(Endpoint::Url(url, Some(&token)), |dir| Endpoint::Socket(dir, &token));
+        let response = send(endpoint, path, body).await;
         match response {
             Ok(response) => return Ok((url.clone(), response)),
             Err(CallError::Unreachable { url, reason }) => silent.push((url, reason)),
@@ -179,7 +201,8 @@ pub(super) async fn operate(
 }
 
 fn nobody(candidates: &[Candidate], silent: &[(String, String)]) -> CliError {
-    let is_remote = |one: &Candidate| one.id.is_none() && !by_number(&one.url).starts_with("http://127.");
+    let is_remote =
+        |one: &Candidate| one.id.is_none() && !without_scheme(&by_number(&one.url)).starts_with("127.");
     let hint = match candidates.first() {
         Some(first) if is_remote(first) => "Check --url".to_owned(),
         first => {
@@ -205,6 +228,9 @@ pub(super) fn accepted(url: &str, response: &HttpResponse) -> Result<Value, CliE
             Some(to) => format!("it redirects to {}; redirects are not followed", paint::printable(to)),
             None if has_path && response.status == http::StatusCode::NOT_FOUND => {
                 "no node responds below this path; leave the path out of --url".to_owned()
+            }
+            None if response.status == http::StatusCode::UNAUTHORIZED => {
+                format!("{}. Name its file with --token-file", error_message(&response.body))
             }
             None => error_message(&response.body),
         }));
@@ -344,7 +370,7 @@ mod tests {
         let closed = || {
             let listener = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
             let url = base_url(listener.local_addr().unwrap());
-            Candidate { id: Some(7), url, node_dir: None }
+            Candidate { id: Some(7), url, ..Candidate::default() }
         };
         let candidates = [closed(), closed()];
         let error = get(&candidates, "/").await.unwrap_err().to_string();

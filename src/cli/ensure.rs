@@ -5,6 +5,7 @@
 //! cluster secret is created only for a node that is configured to run alone: otherwise the first node of a
 //! cluster, after it lost its volume, would form a second cluster that the others cannot find.
 
+use erlmcp_peer::ClusterSecret;
 use erlmcp_raft::NodeIdentity;
 
 use crate::config::{Config, ValueSource};
@@ -19,7 +20,9 @@ pub(super) fn initialised(config: &Config, join: Option<&str>) -> Result<(), Cli
         if !has_secret {
             return Err(init::lost_secret(config));
         }
-        if init::make_token(&config.admin_token_file)? {
+        let secret = ClusterSecret::open(&config.secret_file, false);
+        let secret = secret.map_err(|error| CliError::NodeIdentity(error.to_string()))?;
+        if init::make_token(&config.admin_token_file, &secret)? {
             tracing::info!(token = %config.admin_token_file.display(), "created an admin token");
         }
         return Ok(());

@@ -20,6 +20,8 @@ pub fn is_first_process() -> bool {
 /// Runs the program with the same arguments as a child, and returns its exit code.
 #[must_use]
 pub fn run_as_child() -> ExitCode {
+    // It has the same environment as the node.
+    crate::upstream::hide_process();
     let runtime = tokio::runtime::Builder::new_current_thread().enable_io().build();
     let ended = runtime.and_then(|runtime| runtime.block_on(watch()));
     ended.unwrap_or_else(|error| super::fail(&format!("cannot run as the first process: {error}")))

@@ -100,8 +100,8 @@ pub(super) struct HttpResponse {
 pub(super) enum Endpoint<'a> {
     /// A URL, and the admin token for an operator's request.
     Url(&'a str, Option<&'a str>),
-    /// The operator's socket in this data directory.
-    Socket(&'a Path),
+    /// The operator's socket in this data directory, and the admin token.
+    Socket(&'a Path, &'a str),
 }
 
 /// Sends a request: an action if it has a body, otherwise a view.
@@ -112,7 +112,7 @@ pub(super) async fn send(
 ) -> Result<HttpResponse, CallError> {
     let url = match endpoint {
         Endpoint::Url(url, _) => url.trim_end_matches('/').to_string(),
-        Endpoint::Socket(dir) => dir.display().to_string(),
+        Endpoint::Socket(dir, _) => dir.display().to_string(),
     };
     let is_view = body.is_none();
     let limit = if is_view { VIEW_TIMEOUT } else { ACTION_TIMEOUT };
@@ -131,7 +131,7 @@ async fn exchange(
     // A long path leads through `_dir`, which must stay open.
     let (base, socket, _dir) = match endpoint {
         Endpoint::Url(..) => (url, None, None),
-        Endpoint::Socket(dir) => {
+        Endpoint::Socket(dir, _) => {
             let (socket, dir) = socket_path(dir).map_err(|error| not_connected(endpoint, url, &error))?;
             ("http://localhost", Some(socket), dir)
         }
@@ -149,7 +149,7 @@ async fn exchange(
         .header(header::CONTENT_TYPE, "application/json")
         .header(header::ACCEPT, "application/json")
         .body(body.unwrap_or_default());
-    if let Endpoint::Url(_, Some(token)) = endpoint {
+    if let Endpoint::Url(_, Some(token)) | Endpoint::Socket(_, token) = endpoint {
         request = request.bearer_auth(token);
     }
     let broken =
@@ -178,7 +178,7 @@ fn not_connected(endpoint: Endpoint<'_>, url: &str, error: &(dyn Error + 'static
     let (url, cause) = (url.to_string(), http_client::root_cause(error));
     let kind = cause.downcast_ref::<io::Error>().map(io::Error::kind);
     match endpoint {
-        Endpoint::Socket(_) if kind == Some(ErrorKind::PermissionDenied) => CallError::NotOwner { dir: url },
+        Endpoint::Socket(..) if kind == Some(ErrorKind::PermissionDenied) => CallError::NotOwner { dir: url },
         _ if let Some(tls) = cause.downcast_ref::<rustls::Error>() => {
             CallError::Tls { url, reason: tls.to_string(), hint: tls_hint(tls) }
         }

@@ -7,7 +7,7 @@ use std::fs::{self, DirBuilder};
 use std::os::unix::fs::DirBuilderExt as _;
 use std::path::Path;
 
-use erlmcp_peer::{ClusterSecret, create_private_file, random};
+use erlmcp_peer::{ClusterSecret, create_private_file};
 use erlmcp_raft::{Init, NodeIdentity};
 use serde_json::json;
 
@@ -21,9 +21,6 @@ pub(super) const IDENTITY_FILE: &str = "identity.json";
 
 /// The file in a node's directory that remembers `--join`.
 pub(super) const JOIN_FILE: &str = "join";
-
-/// Random bytes of an admin token.
-const TOKEN_BYTES: usize = 32;
 
 /// Outcome of `init`.
 #[derive(Debug)]
@@ -68,7 +65,7 @@ pub(super) fn make(config: &Config, join: Option<&str>) -> Result<Done, CliError
     let secret = ClusterSecret::open(secret_file, founder).map_err(|error| fail(&error))?;
     let (identity, outcome) = NodeIdentity::init(&config.node_dir, config.node_id, founder, &secret)
         .map_err(|error| fail(&error))?;
-    let made_token = make_token(&config.admin_token_file)?;
+    let made_token = make_token(&config.admin_token_file, &secret)?;
     if let Some(address) = join {
         let path = config.node_dir.join(JOIN_FILE);
         fs::write(&path, format!("{address}\n")).map_err(|source| CliError::File {
@@ -101,10 +98,12 @@ fn private_dir(path: &Path) -> Result<(), CliError> {
     })
 }
 
-/// Makes the admin token unless there is one. Written whole before it gets its name.
-pub(super) fn make_token(path: &Path) -> Result<bool, CliError> {
+/// Makes the admin token unless there is one: the same on every node. Written whole before it gets its name.
+pub(super) fn make_token(path: &Path, secret: &ClusterSecret) -> Result<bool, CliError> {
     let fail = |source| CliError::File { what: "write", path: path.to_path_buf(), source };
-    Ok(!path.exists() && create_private_file(path, &random::hex::<TOKEN_BYTES>()).map_err(fail)?)
+    Ok(!path.exists()
+        && create_private_file(path, &data_encoding::HEXLOWER.encode(&secret.derive("admin token")))
+            .map_err(fail)?)
 }
 
 fn as_text(config: &Config, args: &InitArgs, done: &Done) -> String {
@@ -166,7 +165,7 @@ mod tests {
         assert!(first.identity.founder && first.made_secret && first.made_token);
         assert_eq!(first.outcome, Init::Made);
         let token = fs::read_to_string(&config.admin_token_file).unwrap();
-        assert_eq!(token.trim().len(), 2 * TOKEN_BYTES);
+        assert_eq!(token.trim().len(), 64);
         let second = make(&config, None).unwrap();
         assert!(!second.made_secret && !second.made_token);
         assert_eq!((second.outcome, &second.identity), (Init::Kept, &first.identity));

@@ -3,7 +3,7 @@
 use serde_json::json;
 
 use super::admin::act;
-use super::args::{ClientArgs, UnblockArgs};
+use super::args::{AdminArgs, ClientArgs, UnblockArgs};
 use super::client;
 use super::error::CliError;
 use super::paint::printable_lines;
@@ -14,7 +14,12 @@ use crate::api::{LimitsReport, Unblock};
 const PATH: &str = "/cluster/limits";
 
 pub(super) async fn show(args: &ClientArgs) -> Result<String, CliError> {
-    let candidates = client::for_view(args)?;
+    // It needs the admin token, so the URL of a node of this machine stands for its socket, as for an action.
+    let (url, token_file, config) = (args.url.clone(), args.token_file.clone(), args.config.clone());
+    let candidates = match url {
+        Some(_) => client::for_action(&AdminArgs { url, token_file, json: args.json, config }, None)?,
+        None => client::for_view(args)?,
+    };
     let draw = |url: &str, report: LimitsReport| format!("{url}\n{}", printable_lines(&report.to_string()));
     page(client::get(&candidates, PATH).await?, args.json, draw)
 }

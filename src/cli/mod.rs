@@ -3,6 +3,7 @@
 //! Commands return their text and `run` prints it: only this folder writes to standard output. Commands that
 //! ask a running node use HTTP like any client; none of them opens a store.
 
+mod access;
 mod admin;
 mod args;
 mod budget;

@@ -10,7 +10,7 @@ use super::args::{
 };
 use super::error::CliError;
 use super::start;
-use super::{admin, budget, doctor, init, limits, paint, quota, show, status, upstreams};
+use super::{access, admin, budget, doctor, init, limits, paint, quota, show, status, upstreams};
 use crate::node::Launch;
 
 /// Runs the program: `start` calls `run_node` once the configuration is checked.
@@ -61,6 +61,8 @@ fn call_node(command: &Command) -> Result<String, CliError> {
             Command::Budget(BudgetCommand::Show(args)) => budget::show(args).await,
             Command::Budget(BudgetCommand::Set(args)) => budget::set(args).await,
             Command::Budget(BudgetCommand::Remove(args)) => budget::remove(args).await,
+            Command::Key(command) => access::key(command).await,
+            Command::Access(command) => access::access(command).await,
             Command::Limits(LimitsCommand::Show(args)) => limits::show(args).await,
             Command::Limits(LimitsCommand::Unblock(args)) => limits::unblock(args).await,
             Command::Healthcheck(args) => status::healthcheck(args).await,

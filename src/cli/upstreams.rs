@@ -13,7 +13,9 @@ use super::settings;
 use super::status::page;
 use crate::api::{self, HealthState};
 use crate::config::Upstream;
-use crate::upstream::{CheckStep, UpstreamOptions, check_upstream, missing_program};
+use crate::upstream::{
+    CheckStep, UpstreamOptions, check_upstream, missing_program, own_program, protected_paths,
+};
 use crate::util::clock;
 
 /// Longest prefix that leaves room for a name within the 64 characters that the APIs of models accept.
@@ -21,8 +23,7 @@ const PREFIX_CHARS_MAX: usize = 32;
 
 pub(super) async fn list(args: &AdminArgs) -> Result<String, CliError> {
     let candidates = client::for_action(args, None)?;
-    let response =
-        client::operate(&candidates, args.token_file.as_deref(), "/cluster/upstreams", None).await?;
+    let response = client::operate(&candidates, "/cluster/upstreams", None).await?;
     page(response, args.json, |_, all: Vec<api::Upstream>| {
         if all.is_empty() {
             return "no upstream is configured\n".to_string();
@@ -63,7 +64,7 @@ fn draw(all: &[api::Upstream], now_unix_ms: u64, paint: Paint) -> String {
 /// `tools list`.
 pub(super) async fn tools(args: &AdminArgs) -> Result<String, CliError> {
     let candidates = client::for_action(args, None)?;
-    let response = client::operate(&candidates, args.token_file.as_deref(), "/cluster/tools", None).await?;
+    let response = client::operate(&candidates, "/cluster/tools", None).await?;
     page(response, args.json, |_, all: Vec<api::Tool>| {
         if all.is_empty() {
             return "no upstream has listed a tool; see: erlmcp-node upstream list\n".to_string();
@@ -82,6 +83,9 @@ pub(super) async fn tools(args: &AdminArgs) -> Result<String, CliError> {
 /// Tests upstreams one after the other, and prints each step when it is done.
 pub(super) async fn test(args: &TestUpstreamArgs) -> Result<String, CliError> {
     let config = settings::load(1, &args.config)?;
+    let protected = protected_paths(&config, &settings::sources(&args.config, &[]));
+    let launcher =
+        own_program().map_err(|source| CliError::System { what: "find the path of this program", source })?;
     let all = &config.sections.upstream;
     let chosen: Vec<&Upstream> =
         all.iter().filter(|upstream| args.all || Some(&upstream.name) == args.name.as_ref()).collect();
@@ -115,7 +119,8 @@ pub(super) async fn test(args: &TestUpstreamArgs) -> Result<String, CliError> {
             steps.push(json!({ "step": name, "ok": is_ok, "took_ms": took_ms, "text": text }));
         };
         let options = UpstreamOptions::new(upstream.clone(), config.sections.gateway.clone());
-        let is_ok = check_upstream(options, &mut report).await;
+        let options = UpstreamOptions { protected: protected.clone(), ..options };
+        let is_ok = check_upstream(options, Some(vec![launcher.clone()]), &mut report).await;
         if !is_ok {
             broken.push(name);
         }

@@ -1,10 +1,12 @@
-//! The reconciler: the one task that publishes snapshots. SIGHUP and `erlmcp-node reload` send it a message.
+//! The reconciler: the one task that publishes snapshots. SIGHUP and `erlmcp-node reload` send it a message,
+//! and it follows the keys and roles in the ledger.
 //!
 //! It runs on the runtime of the clients, so the upstreams that it starts do their I/O there and not on the
 //! threads of Raft. Upstreams, secrets, rate limits and the log level change at once; other keys are named.
 
 use std::sync::Arc;
 
+use erlmcp_raft::View;
 use tokio::sync::{mpsc, watch};
 
 use crate::admin::{NodeState, NodeTools, ReloadError, ReloadMode, ReloadRequest};
@@ -37,7 +39,18 @@ pub(crate) struct Reconciler {
 impl Reconciler {
     /// Serves `requests`, one after the other, until no more can come.
     pub(crate) async fn run(mut self, mut requests: mpsc::Receiver<ReloadRequest>) {
-        while let Some((mode, outcome)) = requests.recv().await {
+        let mut views = self.source.replica.views();
+        views.mark_changed();
+        loop {
+            let (mode, outcome) = tokio::select! {
+                Some(request) = requests.recv() => request,
+                Ok(()) = views.changed() => {
+                    let view = views.borrow_and_update().clone();
+                    self.follow(&view);
+                    continue;
+                }
+                else => return,
+            };
             // It reads files.
             let reloading = tokio::task::spawn_blocking(move || {
                 let _ = outcome.send(self.reload(mode).map_err(ReloadError::Invalid));
@@ -45,6 +58,15 @@ impl Reconciler {
             });
             let Ok(reconciler) = reloading.await else { return };
             self = reconciler;
+        }
+    }
+
+    /// Publishes the keys and roles of `view`, if they are new.
+    fn follow(&self, view: &View) {
+        let before = self.snapshots.borrow().clone();
+        if let Some(access) = before.access.next(&view.ledger, view.applied, self.source.replica.id()) {
+            self.snapshots
+                .send_replace(Arc::new(Snapshot { access: Arc::new(access), ..Snapshot::clone(&before) }));
         }
     }
 
@@ -61,7 +83,9 @@ impl Reconciler {
         let changes = changes.map_err(|error| error.to_string())?;
         if !dry_run {
             let rates = self.rates(&next, applied.iter().any(|key| key.starts_with("limits.")));
-            let publish = |routes| drop(self.snapshots.send_replace(Arc::new(Snapshot { routes, rates })));
+            let access = self.snapshots.borrow().access.clone();
+            let publish =
+                |routes| drop(self.snapshots.send_replace(Arc::new(Snapshot { routes, rates, access })));
             self.router.replace(providers(&next, &self.source), publish);
             telemetry::set_level(level).map_err(bad_level)?;
             self.applied = next.settings;

@@ -9,6 +9,7 @@ use std::path::PathBuf;
 
 use serde::Deserialize;
 
+use super::AccessMode;
 use super::address::{Address, Listen, network};
 use super::clients::tool_rate;
 use super::cluster::KnownNode;
@@ -43,6 +44,8 @@ pub struct Config {
     pub secret_file: PathBuf,
     /// The file with the operator's token.
     pub admin_token_file: PathBuf,
+    /// Whether clients need a credential, with `access.mode = "auto"` decided.
+    pub is_access_required: bool,
     /// Source of each value.
     pub settings: Settings,
 }
@@ -81,6 +84,7 @@ impl Config {
         };
         let mut check = Check { node_id, settings: &settings, sections: &sections, errors: Vec::new() };
         check.order();
+        check.tls();
         check.lists();
         check.clients();
         let ports = check.ports();
@@ -98,6 +102,7 @@ impl Config {
         let or_auto = |text: &str, auto: PathBuf| if text == "auto" { auto } else { PathBuf::from(text) };
         Ok(Config {
             node_id,
+            is_access_required: is_access_required(&sections, &ports),
             http_listen: ports.http,
             tcp_listen: ports.tcp,
             peer_listen: ports.peer,
@@ -157,6 +162,17 @@ impl Check<'_> {
                 self.error(key, "\"off\"", "\"auto\" or an address; a node needs it");
             }
         }
+    }
+
+    /// A certificate needs its key, and a key alone would leave TLS off unnoticed.
+    fn tls(&mut self) {
+        let tls = &self.sections.tls;
+        let (key, file, other) = match (tls.cert_file.is_empty(), tls.key_file.is_empty()) {
+            (false, true) => ("tls.cert_file", &tls.cert_file, "tls.key_file"),
+            (true, false) => ("tls.key_file", &tls.key_file, "tls.cert_file"),
+            _ => return,
+        };
+        self.error(key, format!("\"{file}\""), format!("given together with {other}"));
     }
 
     /// Elements of lists against each other.
@@ -264,14 +280,34 @@ impl Check<'_> {
         if self.sections.connections.insecure {
             return;
         }
-        let all =
-            [("http.listen", Some(ports.http)), ("tcp.listen", ports.tcp), ("admin.listen", ports.admin)];
-        for (key, address) in all.into_iter().filter_map(|(key, address)| Some((key, address?))) {
-            if !address.ip().to_canonical().is_loopback() {
+        let is_required = is_access_required(self.sections, ports);
+        let is_encrypted = self.sections.tls.is_on() || !self.sections.http.trusted_proxies.is_empty();
+        let all = [
+            ("http.listen", Some(ports.http), is_encrypted),
+            ("tcp.listen", ports.tcp, is_encrypted),
+            // Probes and Prometheus send no secret.
+            ("admin.listen", ports.admin, true),
+        ];
+        for (key, address, is_safe) in all {
+            if let Some(address) = address.filter(|address| is_exposed(*address) && !(is_required && is_safe))
+            {
                 let origin = self.settings.origin(key);
-                self.errors.push(Problem::Insecure { origin, key, address });
+                self.errors.push(Problem::Insecure { origin, key, address, is_open: !is_required });
             }
         }
+    }
+}
+
+fn is_exposed(address: SocketAddr) -> bool {
+    !address.ip().to_canonical().is_loopback()
+}
+
+fn is_access_required(sections: &Sections, ports: &Ports) -> bool {
+    match sections.access.mode {
+        AccessMode::Auto => {
+            !sections.connections.insecure && (is_exposed(ports.http) || ports.tcp.is_some_and(is_exposed))
+        }
+        mode => mode == AccessMode::Required,
     }
 }
 

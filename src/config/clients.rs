@@ -13,7 +13,8 @@ section! {
     Http: Default = "http";
 
     /// Address for clients: MCP, status and health. "auto" is 127.0.0.1 with the port from port_base. "off"
-    /// is not possible. Addresses that other machines can reach need connections.insecure.
+    /// is not possible. Addresses that other machines can reach need TLS, here or at a trusted proxy, or else
+    /// connections.insecure.
     listen: Listen = "auto", Kind::Listen;
     /// Further host names that clients may use, without port. Loopback names and the address above are always
     /// allowed, and IP addresses if it is 0.0.0.0. This list protects against DNS rebinding.
@@ -61,7 +62,7 @@ section! {
     Tcp: Default = "tcp";
 
     /// Address for clients over plain TCP. "auto" is 127.0.0.1 with the port from port_base, "off" opens no
-    /// port. Addresses that other machines can reach need connections.insecure.
+    /// port. Addresses that other machines can reach need the same as http.listen.
     listen: Listen = "auto", Kind::Listen;
 }
 
@@ -87,8 +88,30 @@ section! {
     /// Open files reserved for the data store, other nodes, operators and clients that are refused. Upstreams
     /// by URL get at most a quarter of the rest, processes another quarter, and clients the remainder.
     reserve_files: u32 = 512, 32..=65_536, "files";
-    /// Allow client ports that other machines can reach. There is no authentication yet. Same as --insecure.
+    /// Allow client ports that other machines can reach, even without TLS or API keys. Same as --insecure.
     insecure: bool = false, Kind::Bool;
+}
+
+/// Whether clients need a credential.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, serde::Deserialize)]
+#[serde(rename_all = "lowercase")]
+pub enum AccessMode {
+    /// By the addresses of the client ports.
+    Auto,
+    /// A client without a credential is anonymous.
+    Open,
+    /// A client without a credential is refused.
+    Required,
+}
+
+section! {
+    /// Authentication of clients. Keys and roles are in the cluster: see `erlmcp-node key` and `access`.
+    Access: Default = "access";
+
+    /// "required": every client needs an API key, and /cluster/... needs the admin token. "open": a client
+    /// without a key is anonymous. "auto" is "open" on loopback and with connections.insecure, and otherwise
+    /// "required". Set the same on all nodes.
+    mode: AccessMode = "auto", Kind::OneOf(&["auto", "open", "required"]);
 }
 
 section! {
@@ -115,8 +138,8 @@ section! {
     tool_calls_per_second: u32 = 2_000, 1..=1_000_000, "calls";
     /// Subscriptions of one address per second.
     subscriptions_per_second: u32 = 500, 1..=1_000_000, "subscriptions";
-    /// Messages of one principal per second, from all its addresses. Clients have no credentials yet, so the
-    /// rates of principals apply to none.
+    /// Messages of one principal per second, from all its addresses. Each API key is a principal. For a
+    /// rate over all nodes, see `erlmcp-node budget set`.
     messages_per_second_per_principal: u32 = 100, 1..=1_000_000, "messages";
     /// Tool calls of one principal per second.
     tool_calls_per_second_per_principal: u32 = 50, 1..=1_000_000, "calls";

@@ -82,11 +82,16 @@ pub enum Problem {
         /// Values that it may have.
         wanted: String,
     },
-    /// A client port that other machines can reach, although clients are not authenticated.
+    /// A port that other machines can reach, although clients are not authenticated or keys not encrypted.
     #[error(
-        "{origin}: {key} is \"{address}\", which other machines can reach, and clients are not \
-         authenticated yet. Use 127.0.0.1 with a proxy in front that authenticates, or accept the risk \
-         with --insecure"
+        "{origin}: {key} is \"{address}\", which other machines can reach, {}. Or accept the risk with \
+         --insecure",
+        if *is_open {
+            "and anybody could use it. Set access.mode = \"required\""
+        } else {
+            "and API keys would cross the network in plain text. Set tls.cert_file and tls.key_file, or end TLS \
+             at a proxy and list it in http.trusted_proxies"
+        }
     )]
     Insecure {
         /// Source that set it.
@@ -95,6 +100,8 @@ pub enum Problem {
         key: &'static str,
         /// The address.
         address: SocketAddr,
+        /// Clients need no credential.
+        is_open: bool,
     },
 }
 

@@ -61,6 +61,9 @@ section! {
     env_pass: Vec<String> = [], Kind::Texts;
     /// Working directory of the program.
     cwd: Option<String> = none, Kind::Text { empty: false };
+    /// With true, the program cannot reach the data directory, the secret files, the configuration files or
+    /// other processes (docs/guides/security.md). With false it has all the rights of the node's user.
+    confine: bool = true, Kind::Bool;
     /// URL of an MCP server, http:// or https://. It is reached through the proxy that the variables
     /// HTTP_PROXY, HTTPS_PROXY, ALL_PROXY and NO_PROXY name, if any.
     url: Option<String> = none, Kind::Text { empty: false };

@@ -20,10 +20,13 @@ mod process;
 mod quota;
 mod render;
 mod sections;
+mod tls;
 
 pub use address::{Address, Listen, network, public_url};
 pub use checked::{Config, NODE_ID_MAX};
-pub use clients::{Connections, Drain, Http, Limits, ServiceConfig, Session, Tcp, tool_rate};
+pub use clients::{
+    Access, AccessMode, Connections, Drain, Http, Limits, ServiceConfig, Session, Tcp, tool_rate,
+};
 pub use cluster::{Cluster, KnownNode, Peer, Raft};
 pub use document::document;
 pub use error::{ConfigError, Problem, ValueSource};
@@ -37,3 +40,4 @@ pub use process::{Admin, Format, Monitor, Runtime, Telemetry};
 pub use quota::{Budget, Quota};
 pub use render::{explanation, render};
 pub use sections::{LISTS, Sections, all as keys, is_listed};
+pub use tls::Tls;

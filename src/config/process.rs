@@ -41,10 +41,10 @@ section! {
     /// Address for health checks and operators. It responds even when clients use all connections. "auto" is
     /// 127.0.0.1 with the port from port_base, "off" opens no port. Commands on the same machine use
     /// admin.sock in the data directory instead. Addresses that other machines can reach need
-    /// connections.insecure.
+    /// access.mode = "required", or connections.insecure.
     listen: Listen = "auto", Kind::Listen;
     /// File with the token for operator commands, mode 0600. "auto" is admin.token in the node's data
-    /// directory, created by init.
+    /// directory, which init derives from the cluster secret, so it is the same on all nodes.
     token_file: String = "auto", Kind::Text { empty: false };
     /// Offer the node's own tools (echo, cluster_status, cluster_members, cluster_quota) to clients also if
     /// there are upstreams.

@@ -11,8 +11,8 @@ use strsim::levenshtein;
 use toml::{Table, Value};
 
 use super::{
-    Admin, Budget, Cluster, Connections, Drain, FIXED, Gateway, Http, Key, KnownNode, Limits, Monitor, Peer,
-    Quota, Raft, Runtime, Session, Tcp, Telemetry, Upstream,
+    Access, Admin, Budget, Cluster, Connections, Drain, FIXED, Gateway, Http, Key, KnownNode, Limits,
+    Monitor, Peer, Quota, Raft, Runtime, Session, Tcp, Telemetry, Tls, Upstream,
 };
 
 /// All sections together.
@@ -24,7 +24,9 @@ pub struct Sections {
     pub peer: Peer,
     pub http: Http,
     pub tcp: Tcp,
+    pub tls: Tls,
     pub connections: Connections,
+    pub access: Access,
     pub limits: Limits,
     pub budget: Budget,
     pub quota: Quota,
@@ -46,7 +48,9 @@ const SECTIONS: &[&[Key]] = &[
     Peer::KEYS,
     Http::KEYS,
     Tcp::KEYS,
+    Tls::KEYS,
     Connections::KEYS,
+    Access::KEYS,
     Limits::KEYS,
     Budget::KEYS,
     Quota::KEYS,

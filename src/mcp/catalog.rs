@@ -51,6 +51,13 @@ impl Item {
 }
 
 impl Item {
+    /// Whether this tool has the annotation `hint`, such as `readOnlyHint`, with the value true.
+    #[must_use]
+    pub fn has_hint(&self, hint: &str) -> bool {
+        let hints = self.raw.to_object().ok().and_then(|tool| tool.object("annotations"));
+        hints.is_some_and(|hints| matches!(hints.read(hint), Ok(Some(true))))
+    }
+
     /// This tool as clients of `era` take it; `None` if it is so already.
     fn for_era(&self, era: Era) -> Option<Item> {
         // Most have no such member, and need not be read.

@@ -1,6 +1,8 @@
 //! Tool parameters that a modern client repeats in `Mcp-Param-*` headers: those annotated `x-mcp-header` in
 //! the input schema.
 
+use std::borrow::Cow;
+
 use serde_json::Value;
 
 use super::raw_json::text_of;
@@ -80,9 +82,23 @@ impl HeaderParam {
 
     fn unreadable(&self, reason: &str) -> RpcError {
         let (path, header) = (self.path.join("."), &self.header);
-        let text = format!("params.arguments.{path}, which Mcp-Param-{header} repeats, {reason}");
+        let repeated =
+            if header.is_empty() { String::new() } else { format!(", which Mcp-Param-{header} repeats,") };
+        let text = format!("params.arguments.{path}{repeated} {reason}");
         RpcError::invalid_params(text).with_status(400)
     }
+}
+
+/// The argument `name` in the `params` of a call, if it is a string.
+///
+/// # Errors
+/// -32602 under 400 if two JSON readers could find different values.
+pub fn text_argument<'a>(params: &'a RawObject, name: &str) -> Result<Option<Cow<'a, str>>, RpcError> {
+    let Some(arguments) = params.get("arguments").filter(|json| json.get().starts_with('{')) else {
+        return Ok(None);
+    };
+    let param = HeaderParam { path: vec![name.to_owned()], ..HeaderParam::default() };
+    Ok(param.member(arguments.get(), 0)?.filter(|json| json.starts_with('"')).and_then(text_of))
 }
 
 /// The annotated parameters of a tool, from its raw definition.

@@ -37,12 +37,12 @@ pub use encode::{
 };
 pub use envelope::{Message, Notification, Request, Response, parse, parse_from_client, split_batch};
 pub use era::{Era, LEGACY_LATEST, MODERN_LATEST, Version};
-pub use header_param::{HeaderArgument, HeaderParam, header_params};
+pub use header_param::{HeaderArgument, HeaderParam, header_params, text_argument};
 pub use id::{ID_BYTES_MAX, Id};
 pub use meta::{LogLevel, META_PREFIX, Meta};
 pub use method::{METHOD_NAMES, Method, NameHeader, Routing};
 pub use name_filter::{Hidden, NameFilter, NamePattern, ResolvedName};
-pub use provider::{CallResult, Event, Names, Provider, Served, TASKS_EXTENSION, TaskName};
+pub use provider::{CallResult, Event, NODE_PROVIDER, Names, Provider, Served, TASKS_EXTENSION, TaskName};
 pub use raw_json::{RawJson, raw};
 pub use raw_object::RawObject;
 pub use request_state::RequestStates;

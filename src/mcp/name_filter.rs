@@ -45,6 +45,12 @@ impl NamePattern {
         NamePattern { written: written.to_owned(), glob: glob + rest }
     }
 
+    /// The text of the operator.
+    #[must_use]
+    pub fn as_written(&self) -> &str {
+        &self.written
+    }
+
     /// Whether it matches `name` without a prefix or with one: the upstream's prefix, or its name.
     #[must_use]
     pub fn matches(&self, name: ResolvedName<'_>) -> bool {

@@ -9,6 +9,7 @@ use tokio::sync::{broadcast, watch};
 use super::{
     Caller, Catalog, Era, ListKind, Method, Notification, RawJson, RawObject, Request, Responder, RpcError,
 };
+use crate::auth::Principal;
 
 /// `result` of one served request, raw, or the error.
 pub type CallResult = Result<RawJson, RpcError>;
@@ -17,6 +18,9 @@ pub type Served<'a> = Pin<Box<dyn Future<Output = CallResult> + Send + 'a>>;
 
 /// The extension's name in capabilities (2026-07-28).
 pub const TASKS_EXTENSION: &str = "io.modelcontextprotocol/tasks";
+
+/// Name of the provider with the node's own tools.
+pub const NODE_PROVIDER: &str = "erlmcp";
 
 /// One task, as its server names it.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
@@ -32,9 +36,20 @@ pub struct TaskName {
 pub enum Event {
     /// The contents of this resource changed.
     ResourceUpdated {
-        /// As clients name it.
+        /// As the provider names it.
         uri: Arc<str>,
     },
+    /// The same from the router, which says whose resource it is.
+    UpstreamResourceUpdated {
+        /// As clients name it.
+        uri: Arc<str>,
+        /// The provider.
+        upstream: Arc<str>,
+        /// As the provider names it.
+        upstream_uri: Arc<str>,
+    },
+    /// A new roles file is in effect.
+    RolesChanged,
     /// A task changed: the raw params of `notifications/tasks`, for clients that listen for that task.
     TaskChanged {
         /// Which one.
@@ -110,6 +125,9 @@ pub trait Provider: Send + Sync + 'static {
     /// A client's notification that concerns this provider (`notifications/roots/list_changed`, ...). Must
     /// not wait.
     fn notify(&self, notification: &Notification, caller: &Caller);
+
+    /// Keys or endpoints were removed: free what belongs to principals that `exists` denies. Must not wait.
+    fn retain_principals(&self, _exists: &dyn Fn(&Principal) -> bool) {}
 
     /// A legacy session ended: free its resources. Must not wait.
     fn session_ended(&self, session_key: &str);

@@ -79,6 +79,9 @@ refusals! {
     /// The messages that the clients of the whole cluster may send are used up.
     ClusterBudget = 50_312, "cluster_budget",
         "the cluster's limit on messages is reached; try again soon";
+    /// The messages that one API key may send to the whole cluster are used up.
+    KeyBudget = 42_911, "key_budget",
+        "the budget of your API key is used up; try again later";
     /// This client sends more per second than one may.
     TooFast = 42_906, "too_fast",
         "this client sends messages too fast; try again soon";

@@ -10,6 +10,10 @@ use crate::mcp::refusal::Refusal;
 
 /// The codes used here, by name.
 pub mod code {
+    /// A credential is required, and the client has sent none.
+    pub const NO_CREDENTIAL: i64 = 40_101;
+    /// The credential is wrong, removed or expired.
+    pub const BAD_CREDENTIAL: i64 = 40_102;
     /// The text is not JSON.
     pub const PARSE: i64 = -32700;
     /// JSON, but no JSON-RPC message that fits here.

@@ -15,15 +15,15 @@ use std::time::Duration;
 use futures_util::FutureExt;
 use pin_project_lite::pin_project;
 use rustix::net::sockopt;
-use tokio::net::{TcpListener, TcpSocket, TcpStream, UnixListener, UnixStream};
+use tokio::net::{TcpListener, TcpSocket, UnixListener};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, oneshot};
-use tokio_util::either::Either;
 use tokio_util::task::TaskTracker;
 
 use super::Ending;
 use super::activity::{Activity, CloseReason};
 use super::admitted::Admitted;
 use super::open_connections::{Listed, OpenConnections};
+use super::stream::Stream;
 use crate::admission::{AcceptRate, ClientCounts, Counted, CurrentRates, Gate, Slot, TurnedAway};
 use crate::auth::ClientKey;
 use crate::config::ServiceConfig;
@@ -49,9 +49,6 @@ const LOOK_MS: u64 = 1_000;
 const TICKS_PER_S: u32 = 100;
 /// Time for the last refused clients to be told once the port is closed.
 const CLOSE_TIME: Duration = Duration::from_millis(100);
-
-/// A connection by TCP or through a Unix socket.
-pub type Stream = Either<TcpStream, UnixStream>;
 
 /// A connection's part in the count of its address, if that has a limit. It is boxed, so that the task of a
 /// connection grows by one pointer.
@@ -96,14 +93,14 @@ impl Listener {
                 // Without it each response may wait 40 ms. It can only fail on a socket that is closed
                 // already.
                 let _ = stream.set_nodelay(true);
-                Ok((Either::Left(stream), remote))
+                Ok((Stream::Tcp(stream), remote))
             }
             Listener::Unix(listener) => loop {
                 let (stream, _) = listener.accept().await?;
                 // Others can only come before the mode of the file is set.
                 let user = stream.peer_cred().map(|remote| remote.uid());
                 if user.is_ok_and(|user| user == 0 || user == rustix::process::geteuid().as_raw()) {
-                    return Ok((Either::Right(stream), ([127, 0, 0, 1], 0).into()));
+                    return Ok((Stream::Unix(stream), ([127, 0, 0, 1], 0).into()));
                 }
             },
         }
@@ -424,6 +421,8 @@ struct FreedSlot {
 
 #[cfg(test)]
 mod tests {
+    use tokio::net::TcpStream;
+
     use super::*;
 
     /// Send and receive buffer of a connection that a port with `buffer_bytes` has accepted.
@@ -431,7 +430,7 @@ mod tests {
         let port = bind(([127, 0, 0, 1], 0).into(), 1, buffer_bytes).unwrap();
         let _client = TcpStream::connect(port.local_addr().unwrap()).await.unwrap();
         let (stream, _) = Listener::Tcp(port).accept().await.unwrap();
-        let Either::Left(stream) = stream else { panic!("not TCP") };
+        let Stream::Tcp(stream) = stream else { panic!("not TCP") };
         assert!(sockopt::socket_keepalive(&stream).unwrap() && stream.nodelay().unwrap());
         [sockopt::socket_send_buffer_size(&stream), sockopt::socket_recv_buffer_size(&stream)]
             .map(Result::unwrap)

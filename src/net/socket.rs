@@ -17,10 +17,10 @@ use std::time::Duration;
 use bytes::Bytes;
 use tokio::io::{AsyncRead, AsyncWrite, AsyncWriteExt as _, ReadBuf};
 use tokio::time::Sleep;
-use tokio_util::either::Either;
 
 use super::admitted::Admitted;
-use super::listener::Stream;
+use super::stream::Stream;
+use super::tls;
 use crate::admission::Turn;
 use crate::auth::ClientKey;
 use crate::memory::{Charge, ClientMemory, MemoryBudget, Rank};
@@ -103,6 +103,12 @@ impl<S> Socket<S> {
     /// The connection to which it belongs.
     pub fn connection(&self) -> &Admitted {
         &self.connection
+    }
+
+    /// Goes on with the stream that `wrap` makes of the present one. No byte may be unread.
+    #[must_use]
+    pub fn wrapped(self, wrap: impl FnOnce(S) -> S) -> Socket<S> {
+        Socket { inner: wrap(self.inner), ..self }
     }
 
     /// Charges `client` from now on: a proxy has named it.
@@ -212,11 +218,16 @@ impl Socket<Stream> {
         if self.unread.is_some() {
             return Poll::Ready(Ok(()));
         }
-        let polled = match &self.inner {
-            Either::Left(tcp) => tcp.poll_read_ready(cx),
-            Either::Right(unix) => unix.poll_read_ready(cx),
-        };
+        let polled = self.inner.poll_readable(cx);
         if polled.is_ready() { polled } else { self.poll_patience(cx).map(Err) }
+    }
+
+    /// Ready once the kernel has all bytes that were written. Without TLS that is always so.
+    ///
+    /// # Errors
+    /// As for writing.
+    pub fn poll_sent(&mut self, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
+        if self.inner.has_unsent() { Pin::new(self).poll_flush(cx) } else { Poll::Ready(Ok(())) }
     }
 
     /// Ready when the client has closed the connection. Bytes that it has sent before stay to be read. A
@@ -298,13 +309,16 @@ impl<S: AsyncWrite + Unpin> AsyncWrite for Socket<S> {
 
     fn poll_flush(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
         self.check()?;
+        let polled = Pin::new(&mut self.inner).poll_flush(cx);
+        let flushed = ready!(self.settle(cx, polled, || tls::UNSENT_BYTES_MAX));
         // A writer flushes the socket after its own buffer is empty.
         self.connection.activity.set_unsent(false);
-        Pin::new(&mut self.inner).poll_flush(cx)
+        Poll::Ready(flushed)
     }
 
     fn poll_shutdown(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
-        Pin::new(&mut self.inner).poll_shutdown(cx)
+        let polled = Pin::new(&mut self.inner).poll_shutdown(cx);
+        self.settle(cx, polled, || tls::UNSENT_BYTES_MAX)
     }
 }
 
@@ -323,13 +337,13 @@ pub async fn part(stream: &mut (impl AsyncRead + AsyncWrite + Unpin)) {
 
 #[cfg(test)]
 mod tests {
-    use tokio::io::{AsyncReadExt, AsyncWriteExt, DuplexStream, duplex};
+    use tokio::io::{AsyncReadExt, AsyncWriteExt, BufWriter, DuplexStream, duplex};
 
     use super::super::activity::Activity;
     use super::*;
     use crate::admission::Gate;
 
-    fn watch(ours: DuplexStream, gate: &Gate) -> Socket<DuplexStream> {
+    fn watch<S>(ours: S, gate: &Gate) -> Socket<S> {
         let time = Duration::from_secs(10);
         let slot = Arc::new(gate.admit().unwrap());
         let connection = Admitted { slot, activity: Arc::default(), arrival: Default::default() };
@@ -410,6 +424,17 @@ mod tests {
         let start = tokio::time::Instant::now();
         assert_eq!(socket.write_all(b"5").await.unwrap_err().kind(), io::ErrorKind::TimedOut);
         assert_eq!(start.elapsed().as_secs(), 10);
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_flush_that_waits_for_the_client_has_unsent_bytes_and_ends_in_time() {
+        let (ours, _theirs) = duplex(4);
+        let mut socket = watch(BufWriter::new(ours), &Gate::alone(1));
+        socket.write_all(b"12345").await.unwrap();
+        assert!(tokio::time::timeout(Duration::from_secs(9), socket.flush()).await.is_err());
+        assert!(socket.connection.activity.has_unsent());
+        let flushed = tokio::time::timeout(Duration::from_secs(2), socket.flush()).await;
+        assert_eq!(flushed.unwrap().unwrap_err().kind(), io::ErrorKind::TimedOut);
     }
 
     #[tokio::test(start_paused = true)]

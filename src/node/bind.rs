@@ -1,12 +1,14 @@
 //! The node's ports, bound early.
 
+use std::sync::Arc;
+
 use rustix::net::sockopt;
 use tokio::net::TcpListener;
 use tokio::runtime::Handle;
 
 use super::error::NodeError;
 use crate::config::Config;
-use crate::net;
+use crate::net::{self, Certificate};
 
 /// Every port of the node.
 pub(super) struct Bound {
@@ -19,6 +21,8 @@ pub(super) struct Ports {
     pub(super) http: TcpListener,
     pub(super) tcp: Option<TcpListener>,
     pub(super) admin: Option<TcpListener>,
+    /// Their certificate, if they use TLS.
+    pub(super) certificate: Option<Arc<Certificate>>,
 }
 
 impl Bound {
@@ -26,8 +30,9 @@ impl Bound {
     /// `control`.
     ///
     /// # Errors
-    /// [`NodeError::Bind`] with the port that cannot be had.
+    /// [`NodeError::Bind`] with the port that cannot be had, or [`NodeError::Certificate`].
     pub(super) fn bind(config: &Config, control: &Handle) -> Result<Bound, NodeError> {
+        let certificate = Certificate::open(&config.sections.tls)?;
         let backlog = config.sections.runtime.backlog;
         let failed = |what, address| move |source| NodeError::Bind { what, address, source };
         let open = |what, address, bytes| net::bind(address, backlog, bytes).map_err(failed(what, address));
@@ -39,7 +44,7 @@ impl Bound {
         let peer = peer.map_err(failed("peers", config.peer_listen))?;
         let _inside = control.enter();
         let admin = config.admin_listen.map(|address| open("operators", address, 0)).transpose()?;
-        Ok(Bound { peer, ports: Ports { http, tcp, admin } })
+        Ok(Bound { peer, ports: Ports { http, tcp, admin, certificate } })
     }
 }
 

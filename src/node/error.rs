@@ -6,6 +6,7 @@ use erlmcp_peer::SecretError;
 use erlmcp_raft::{Fatal, RaftError};
 
 use crate::admin::TokenError;
+use crate::net::CertificateError;
 use crate::telemetry::CollectorError;
 use crate::upstream::UpstreamError;
 
@@ -39,6 +40,9 @@ pub enum NodeError {
     /// The operator's token.
     #[error(transparent)]
     Token(#[from] TokenError),
+    /// The TLS certificate or its key.
+    #[error(transparent)]
+    Certificate(#[from] CertificateError),
     /// An upstream is not as it must be.
     #[error(transparent)]
     Upstream(#[from] UpstreamError),

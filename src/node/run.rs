@@ -19,6 +19,7 @@ use super::collector::Telemetry;
 use super::error::NodeError;
 use super::stop::{self, Hints, Signals};
 use super::{operators, options, upstreams};
+use crate::access::Access;
 use crate::admin::{Admin, AdminToken, NodeState, Readiness, ReloadHandle, ReloadMode};
 use crate::admission::{Gate, SharedBudget};
 use crate::cluster::config_drift::ConfigDrift;
@@ -28,7 +29,7 @@ use crate::cluster::reconciler::{self, Reconciler};
 use crate::cluster::{drain, leader_log, metrics_sync};
 use crate::config::{Config, FilesPlan, ServiceConfig};
 use crate::monitor::{ClusterMetrics, Recorder};
-use crate::net::{Clients, Ending, Listener, ListenerOptions};
+use crate::net::{Clients, Ending, Listener, ListenerOptions, TlsAcceptor};
 use crate::pipeline::{Pipeline, PipelineOptions, Snapshot};
 use crate::router::{Router, TaskKey};
 use crate::telemetry::Traces;
@@ -95,7 +96,7 @@ async fn run_node(launch: Launch, bound: Bound, control: &Handle) -> Result<(), 
     let readiness = Readiness::new(options::lease_ms(config), ending.state.clone());
     let service = Arc::new(options::service(config, &files));
     let (gate, share) = keep_share(&launch, &replica, service.http.connections_max, control);
-    let upstreams = Arc::new(upstreams::start(config, &files, &gate, forwarding.states.clone())?);
+    let upstreams = Arc::new(upstreams::start(&launch, &files, &gate, forwarding.states.clone())?);
     let comparing = drift.clone().watch(upstreams.clone(), replica.handle());
     let source = node_state(config, &files, gate, &replica, readiness, (upstreams.clone(), drift, cluster));
     let telling = metrics_sync::send(source.clone());
@@ -188,7 +189,8 @@ fn serve(
     let start_wait = Duration::from_millis(config.sections.gateway.start_wait_ms);
     let router =
         Router::start(providers, start_wait, components.task_key, recorder.metrics().clone(), &ending.drain);
-    let (publisher, snapshots) = watch::channel(Snapshot::new(router.routes(), &components.service));
+    let first = Snapshot::new(router.routes(), &components.service, first_access(&components.source));
+    let (publisher, snapshots) = watch::channel(first);
     let (reloader, requests) = ReloadHandle::channel();
     let reconciler = Reconciler {
         load: upstreams::loader(launch, gate.clone()),
@@ -202,7 +204,7 @@ fn serve(
     tasks.spawn(ending.drain.clone().run_until_cancelled_owned(reconciler.run(requests)).map(drop));
     let pipeline = Pipeline::start(PipelineOptions {
         router,
-        snapshots,
+        snapshots: snapshots.clone(),
         recorder: recorder.clone(),
         server_info: options::server_info(),
         session_ids: components.forwarding.session_ids.clone(),
@@ -224,12 +226,19 @@ fn serve(
         host_check: edge.host_check().clone().also_at(config.admin_listen),
         reload: reloader.clone(),
         rates: rates.clone(),
+        snapshots,
     });
+    if let Some(certificate) = ports.certificate.clone() {
+        let renewing = certificate.follow(recorder.metrics().clone());
+        tasks.spawn(ending.drain.clone().run_until_cancelled_owned(renewing).map(drop));
+    }
+    let tls = || ports.certificate.clone().map(TlsAcceptor::new);
     // Away from the threads of clients.
-    let beside = operators::serve(ports.admin, config.node_dir.clone(), admin.clone(), ending.close.clone());
+    let beside =
+        operators::serve(ports.admin, tls(), config.node_dir.clone(), admin.clone(), ending.close.clone());
     tasks.spawn_on(beside, &components.control);
     let routes = (Some(edge.clone()), edge.routes().merge(admin));
-    let http = HttpProtocol::new(routes, &components.service, ending, rates.clone());
+    let http = HttpProtocol::new(routes, &components.service, ending, rates.clone(), tls());
     let lines = LineProtocol::new(edge, http.clone());
     let options = ListenerOptions { gate, recorder, rates, refused_max: REFUSED_MAX, ending: ending.clone() };
     let clients = Clients::new(&components.service, options);
@@ -243,6 +252,12 @@ fn serve(
         clients.serve(async { _ = tokio::join!(by_http, by_tcp) }).await;
     });
     reloader
+}
+
+/// The keys and roles that the node has on its disk, so that it serves no client without them.
+fn first_access(source: &NodeState) -> Access {
+    let (none, view) = (Access::new(source.is_access_required), source.replica.view());
+    none.next(&view.ledger, view.applied, source.replica.id()).unwrap_or(none)
 }
 
 /// Reads the configuration again at each SIGHUP.
@@ -289,6 +304,7 @@ fn node_state(
         history: Mutex::new(History::new(clock::monotonic_ms())),
         first_term: OnceLock::new(),
         readiness,
+        is_access_required: config.is_access_required,
         cluster_name: config.sections.cluster.name.clone(),
         http_address: options::advertised_http(config),
         peer_address: config.peer_advertise.clone(),

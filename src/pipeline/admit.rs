@@ -58,9 +58,11 @@ pub(super) fn too_fast(from: &Inbound<'_>, exceeded: TooFast) -> RpcError {
     used_up(Refusal::TooFast, exceeded.key, exceeded.retry_after_ms)
 }
 
-/// Whether a rate or the cluster's budget is the reason for the error with this code.
+/// Whether a rate or a budget is the reason for the error with this code.
 pub(super) fn is_used_up(code: Option<i64>) -> bool {
-    code.is_some_and(|code| code == Refusal::TooFast.code() || code == Refusal::ClusterBudget.code())
+    [Refusal::TooFast, Refusal::ClusterBudget, Refusal::KeyBudget]
+        .iter()
+        .any(|refusal| code == Some(refusal.code()))
 }
 
 /// Returns such a refusal after a delay.
@@ -127,6 +129,9 @@ impl Pipeline {
         home: Option<u64>,
         from: &Inbound<'_>,
     ) -> Result<(), Rejected> {
+        // Transports authenticate. This check holds also for one that would forget to.
+        let principal = &from.context.client.principal;
+        from.snapshot.access.admit(principal).map_err(|error| parsed.reject(error))?;
         if home.is_some() && peek::ends_wait(&parsed.message) || self.ends_work(&parsed.message, from) {
             return Ok(());
         }
@@ -141,6 +146,10 @@ impl Pipeline {
         }
         // A ping keeps a connection alive, also while other clients use up the budget.
         if parsed.request().is_none_or(|request| request.method != Method::Ping) {
+            let of_key = self.budget.take_of(principal);
+            of_key.map_err(|wait_ms| {
+                reject(used_up(Refusal::KeyBudget, &format!("budget {}", principal.name()), wait_ms))
+            })?;
             self.budget
                 .take()
                 .map_err(|wait_ms| reject(used_up(Refusal::ClusterBudget, "budget cluster", wait_ms)))?;
@@ -174,7 +183,8 @@ impl Pipeline {
             Message::Request(request) if request.method != Method::Ping => {
                 let bytes = held_bytes(request, bytes);
                 let charge = budget.reserve(client, bytes).or_else(|| {
-                    let resolved = from.snapshot.routes.clone().resolve(Era::Modern, Some(request));
+                    let resolved =
+                        from.snapshot.routes.clone().resolve(&from.rights(), Era::Modern, Some(request));
                     resolved.resumes(request).then(|| budget.reserve_awaited(client, bytes))?
                 });
                 request.meta.charge =

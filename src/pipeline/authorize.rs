@@ -22,10 +22,11 @@ impl Deref for Permitted {
 }
 
 impl Pipeline {
-    /// Applies the rates of tools and subscriptions, and `allow` and `deny`.
+    /// Applies the rates of tools and subscriptions, `allow` and `deny`, and the rules on arguments.
     ///
     /// # Errors
-    /// A rate is exceeded. A hidden name is no error here: it is unknown from now on.
+    /// A rate is exceeded, or an argument has two readings. A hidden name is no error here: it is unknown from
+    /// now on.
     pub(super) fn authorize(
         &self,
         parsed: &Parsed,
@@ -39,8 +40,11 @@ impl Pipeline {
             let counted = rates.count_request(client, &request.method, resolved.name());
             counted.map_err(|exceeded| parsed.reject(too_fast(from, exceeded)))?;
         }
+        let Permitted(mut resolved) = permit(resolved);
+        let checked = parsed.request().map_or(Ok(()), |request| resolved.check_arguments(request));
+        checked.map_err(|error| parsed.reject(error))?;
         self.recorder.authorized();
-        Ok(permit(resolved))
+        Ok(Permitted(resolved))
     }
 }
 

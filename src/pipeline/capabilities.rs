@@ -20,10 +20,7 @@ pub(super) fn may_be_repeated(target: &Resolved) -> bool {
         return false;
     };
     let tool = target.catalog().tools.items.iter().find(|tool| *tool.key == *exposed);
-    let tool = tool.and_then(|tool| tool.raw.to_object().ok());
-    let hints = tool.and_then(|tool| tool.object("annotations"));
-    let says = |hint: &str| hints.as_ref().is_some_and(|hints| matches!(hints.read(hint), Ok(Some(true))));
-    says("idempotentHint") || says("readOnlyHint")
+    tool.is_some_and(|tool| tool.has_hint("idempotentHint") || tool.has_hint("readOnlyHint"))
 }
 
 #[cfg(test)]

@@ -9,10 +9,12 @@ use std::time::Duration;
 use bytes::Bytes;
 use tokio::sync::broadcast::error::RecvError;
 
-use super::subscription_guard::renew;
+use super::authorize::permit;
+use super::subscription_guard::{renew, request_for};
 use super::{Pipeline, capabilities};
+use crate::access::{Access, Rights, Usable};
 use crate::mcp::{Catalog, Era, Event, ListKind, Method, RawObject, encode_notification};
-use crate::session::Shortage;
+use crate::session::{Session, Shortage};
 use crate::telemetry::metrics::Metric;
 use crate::util::clock;
 
@@ -58,6 +60,7 @@ pub(super) fn follow(pipeline: &Arc<Pipeline>) {
     let stop = &pipeline.stop;
     tokio::spawn(stop.clone().run_until_cancelled_owned(every_second(pipeline.clone())));
     tokio::spawn(stop.clone().run_until_cancelled_owned(lists(pipeline.clone())));
+    tokio::spawn(stop.clone().run_until_cancelled_owned(access(pipeline.clone())));
     tokio::spawn(stop.clone().run_until_cancelled_owned(updates(pipeline.clone())));
     tokio::spawn(stop.clone().run_until_cancelled_owned(sweeps(pipeline.clone())));
     tokio::spawn(stop.clone().run_until_cancelled_owned(evict_while_low(pipeline.clone())));
@@ -88,12 +91,58 @@ async fn notify_sessions(pipeline: &Pipeline, message: &Bytes) {
     }
 }
 
+/// Applies each change of keys and roles to what clients have open.
+async fn access(pipeline: Arc<Pipeline>) {
+    let mut snapshots = pipeline.snapshots.clone();
+    let mut before = snapshots.borrow_and_update().access.clone();
+    while snapshots.changed().await.is_ok() {
+        let now = snapshots.borrow_and_update().access.clone();
+        now.revoke_since(&before);
+        pipeline.routes().retain_principals(&|principal| now.knows(principal));
+        let mut part = 0;
+        while let Some(sessions) = pipeline.sessions.part(part) {
+            sessions.iter().for_each(|session| withdraw(&pipeline, session, &before, &now));
+            part += 1;
+            tokio::task::yield_now().await;
+        }
+        if now.revision() != before.revision() {
+            pipeline.router.roles_changed();
+        }
+        before = now;
+    }
+}
+
+/// Takes from `session` what it was allowed `before`, and is not `now`.
+fn withdraw(pipeline: &Pipeline, session: &Arc<Session>, before: &Access, now: &Access) {
+    let principal = &session.params().principal;
+    if !now.knows(principal) {
+        return pipeline.end(session);
+    }
+    if now.revision() == before.revision() {
+        return;
+    }
+    let (routes, before, now) = (pipeline.routes(), before.rights(principal), now.rights(principal));
+    for uri in session.subscriptions() {
+        let request = request_for(&uri);
+        let providers =
+            |rights: &Rights| permit(routes.clone().resolve(rights, Era::Legacy, Some(&request))).providers();
+        // Any of those from before may have the subscription.
+        let still = providers(&now);
+        if !providers(&before).iter().all(|provider| still.contains(provider)) {
+            pipeline.sessions.unsubscribe(session, &uri);
+        }
+    }
+    routes.withdraw(session.id(), &now);
+}
+
 async fn updates(pipeline: Arc<Pipeline>) {
     let mut events = pipeline.router.events();
     loop {
         match events.recv().await {
-            Ok(Event::ResourceUpdated { uri }) => notify_subscribers(&pipeline, &uri),
-            Ok(Event::TaskChanged { .. }) => {}
+            Ok(Event::UpstreamResourceUpdated { uri, upstream, upstream_uri }) => {
+                notify_subscribers(&pipeline, &uri, Some(resource(&upstream, &upstream_uri)));
+            }
+            Ok(Event::ResourceUpdated { .. } | Event::TaskChanged { .. } | Event::RolesChanged) => {}
             Ok(Event::UpstreamStarted) => {
                 tokio::spawn(pipeline.stop.clone().run_until_cancelled_owned(renew(pipeline.clone())));
             }
@@ -103,15 +152,28 @@ async fn updates(pipeline: Arc<Pipeline>) {
                     "some events were lost; clients are notified that all their \
                     subscribed resources have changed"
                 );
-                pipeline.sessions.subscribed_uris().iter().for_each(|uri| notify_subscribers(&pipeline, uri));
+                pipeline
+                    .sessions
+                    .subscribed_uris()
+                    .iter()
+                    .for_each(|uri| notify_subscribers(&pipeline, uri, None));
             }
             Err(RecvError::Closed) => return,
         }
     }
 }
 
-pub(super) fn notify_subscribers(pipeline: &Pipeline, uri: &str) {
-    let sessions = pipeline.sessions.subscribers(uri);
+/// The resource `uri` of `upstream`, as rules see it.
+pub(super) fn resource<'a>(upstream: &'a str, uri: &'a str) -> Usable<'a> {
+    Usable { kind: ListKind::Resources, upstream, name: uri, is_read_only: false }
+}
+
+/// Notifies the subscribers of `uri`. If it is known whose resource has `changed`, only those that may read it.
+pub(super) fn notify_subscribers(pipeline: &Pipeline, uri: &str, changed: Option<Usable<'_>>) {
+    let mut sessions = pipeline.sessions.subscribers(uri);
+    sessions.retain(|session| {
+        changed.is_none_or(|it| pipeline.rights(&session.params().principal).decide(it).shows())
+    });
     if sessions.is_empty() {
         return;
     }
@@ -143,7 +205,9 @@ async fn evict_while_low(pipeline: Arc<Pipeline>) {
 async fn every_second(pipeline: Arc<Pipeline>) {
     loop {
         tokio::time::sleep(CLEAN_INTERVAL).await;
-        pipeline.snapshot().rates.iter().for_each(|rates| rates.clean());
+        let snapshot = pipeline.snapshot();
+        snapshot.rates.iter().for_each(|rates| rates.clean());
+        snapshot.access.expire();
         let memory = &pipeline.memory;
         let used = [
             ("requests", memory.requests.used()),

@@ -11,6 +11,7 @@ use super::forwarded::Entry;
 use super::headers::single;
 use super::revision::{VersionHeader, parse_revision};
 use super::snapshot::Snapshot;
+use crate::access::Rights;
 use crate::admission::{ClientRates, Slot};
 use crate::auth::Client;
 use crate::mcp::{Era, Id, RpcError};
@@ -138,6 +139,11 @@ impl Inbound<'_> {
     /// The slot of the connection.
     pub(super) fn slot(&self) -> Option<Arc<Slot>> {
         self.connection.admitted.map(|admitted| admitted.slot.clone())
+    }
+
+    /// What the sender may use.
+    pub(super) fn rights(&self) -> Rights {
+        self.snapshot.access.rights(&self.context.client.principal)
     }
 
     /// The rates of single clients, if they are on.

@@ -155,9 +155,7 @@ impl Pipeline {
 pub(super) fn on_notification(notification: &Notification, session: &Arc<Session>, permitted: &Permitted) {
     match notification.method {
         Method::Cancelled => notification.cancelled().iter().for_each(|id| session.cancel(id)),
-        Method::RootsChanged | Method::Progress => {
-            permitted.routes().notify(notification, &caller_of(session))
-        }
+        Method::RootsChanged | Method::Progress => permitted.notify(notification, &caller_of(session)),
         // Notifications that clients must not send are not forwarded.
         _ => {}
     }

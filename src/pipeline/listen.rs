@@ -16,7 +16,7 @@ use tokio::sync::broadcast::error::RecvError;
 use tokio::sync::{broadcast, watch};
 
 use super::authorize::Permitted;
-use super::changes::Versions;
+use super::changes::{Versions, resource};
 use super::context::Inbound;
 use super::dispatch::lost;
 use super::subscription_guard::SubscriptionGuard;
@@ -88,6 +88,8 @@ enum NamedChange {
     Subscribed,
     /// Events were missed, so anything may have changed.
     Missed,
+    /// The subscription to this resource was made after the acknowledgement.
+    Late(String),
     Event(Event),
     /// A subscription exceeds a limit.
     Refused(RpcError),
@@ -109,7 +111,10 @@ pub(super) fn open(
     }
     let catalog = pipeline.router.catalog(Era::Modern);
     let Filter { lists, uris, tasks } = read(request, permitted.catalog())?;
-    let own = |id: String| Some((permitted.routes().task(&caller, &id)?, id));
+    let rights = from.rights();
+    let own = |id: String| {
+        Some((permitted.routes().task(&caller, &id).filter(|task| rights.reach(&task.upstream))?, id))
+    };
     let tasks: HashMap<_, _> = tasks.into_iter().filter_map(own).collect();
     let (bytes, eviction) =
         (cost(request, &caller, uris.iter().chain(tasks.values())), Arc::<Eviction>::default());
@@ -249,22 +254,29 @@ impl Listening {
     fn note(&mut self, change: NamedChange) {
         let Some(named) = &mut self.named else { return };
         let updated = |uri: &str| (Method::ResourceUpdated, RawObject::one("uri", uri));
+        let rights = || self.pipeline.rights(&named.caller.principal);
         match change {
             NamedChange::Subscribed if self.seen.is_none() => self.acknowledge(),
             NamedChange::Subscribed | NamedChange::Missed => {
                 self.unsent.extend(named.uris.iter().map(|uri| updated(uri)))
             }
-            NamedChange::Event(Event::ResourceUpdated { uri }) if named.uris.contains(&*uri) => {
+            NamedChange::Late(uri) => self.unsent.push_back(updated(&uri)),
+            NamedChange::Event(Event::UpstreamResourceUpdated { uri, upstream, upstream_uri })
+                if named.uris.contains(&*uri)
+                    && rights().decide(resource(&upstream, &upstream_uri)).shows() =>
+            {
                 self.unsent.push_back(updated(&uri));
             }
             NamedChange::Event(Event::TaskChanged { task, method, params })
-                if named.tasks.contains_key(&task) =>
+                if named.tasks.contains_key(&task) && rights().reach(&task.upstream) =>
             {
                 self.unsent
                     .push_back((method, self.pipeline.routes().task_params(&named.caller, &task, &params)));
             }
-            // It may have taken the place of an upstream that had the subscriptions.
-            NamedChange::Event(Event::UpstreamStarted) => _ = named.subscribe(&self.pipeline),
+            // Another upstream may have the resources now, or they are no longer allowed.
+            NamedChange::Event(Event::UpstreamStarted | Event::RolesChanged) => {
+                _ = named.subscribe(&self.pipeline)
+            }
             NamedChange::Event(_) | NamedChange::Refused(_) => {}
         }
     }
@@ -313,7 +325,7 @@ impl NamedChanges {
                 Err(RecvError::Closed) => std::future::pending().await,
             },
             Some(Some(late)) = late => match late {
-                Ok(uri) => NamedChange::Event(Event::ResourceUpdated { uri: uri.into() }),
+                Ok(uri) => NamedChange::Late(uri),
                 Err(refusal) => NamedChange::Refused(refusal),
             },
         }

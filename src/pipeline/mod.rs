@@ -5,6 +5,7 @@
 //! except the status of an error.
 
 mod admit;
+mod authenticate;
 mod authorize;
 mod batch;
 mod bounds;
@@ -55,9 +56,10 @@ use context::{FromEntry, Inbound};
 use parse::parse;
 use record::Record;
 
+use crate::access::Rights;
 use crate::admission::drain::DrainState;
 use crate::admission::{CurrentRates, SharedBudget};
-use crate::auth::{Client, ClientKey};
+use crate::auth::{Client, ClientKey, Principal};
 use crate::config::ServiceConfig;
 use crate::mcp::{Id, RawJson};
 use crate::memory::ClientMemory;
@@ -254,6 +256,11 @@ impl Pipeline {
 
     fn snapshot(&self) -> Arc<Snapshot> {
         self.snapshots.borrow().clone()
+    }
+
+    /// What `principal` may use now, for work that belongs to no message.
+    fn rights(&self, principal: &Principal) -> Rights {
+        self.snapshots.borrow().access.rights(principal)
     }
 
     /// The newest routes, for work that belongs to no message.

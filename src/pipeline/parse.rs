@@ -3,7 +3,7 @@
 use bytes::Bytes;
 
 use super::revision::{Revision, detect_revision};
-use super::{Rejected, RequestContext, headers};
+use super::{Rejected, RequestContext, authenticate, headers};
 use crate::mcp::{Era, Message, Method, Request, RpcError, parse_from_client};
 
 /// A valid message.
@@ -33,7 +33,8 @@ impl Parsed {
 /// # Errors
 /// It is no valid message, has two readings, or differs from its headers.
 pub(super) fn parse(frame: Bytes, context: &RequestContext) -> Result<Parsed, Rejected> {
-    let message = parse_from_client(frame)?;
+    let mut message = parse_from_client(frame)?;
+    authenticate::strip(&mut message);
     let version = context.version().map_err(|error| Rejected { id: message.request_id().cloned(), error })?;
     let revision = detect_revision(&message, version)?;
     if let (Message::Request(request), Era::Modern) = (&message, revision.era()) {

@@ -15,6 +15,7 @@ use crate::mcp::refusal::Refusal;
 use crate::mcp::{Era, Message, Method, Request};
 use crate::monitor::Recorder;
 use crate::router::Resolved;
+use crate::session::id_digest;
 use crate::telemetry::{OpenSpan, TraceHeaders, Traces};
 use crate::util::clock;
 
@@ -175,7 +176,7 @@ fn begin_span(
         span.set("mcp.protocol.version", version.as_str());
     }
     if let Some(id) = &from.session_id {
-        span.set("mcp.session.id", id.to_owned());
+        span.set("mcp.session.id", id_digest(id));
     }
     if request.method == Method::ToolsCall {
         span.set("gen_ai.operation.name", "execute_tool");

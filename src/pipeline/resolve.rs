@@ -7,6 +7,7 @@ use bytes::Bytes;
 use super::context::Inbound;
 use super::parse::{Parsed, parse};
 use super::{Pipeline, Rejected, Reply, headers};
+use crate::access::Rights;
 use crate::mcp::{Era, Method, Request};
 use crate::router::{Resolved, Routes};
 
@@ -16,9 +17,9 @@ impl Pipeline {
     /// # Errors
     /// The `Mcp-Param-*` headers differ from the arguments of the tool, or these have two readings.
     pub(super) async fn resolve(&self, parsed: &Parsed, from: &Inbound<'_>) -> Result<Resolved, Rejected> {
-        let (routes, era) = (from.snapshot.routes.clone(), parsed.era());
-        let Some(request) = parsed.request() else { return Ok(routes.resolve(era, None)) };
-        let resolved = self.resolve_when_listed(routes, era, request).await;
+        let (routes, rights, era) = (from.snapshot.routes.clone(), from.rights(), parsed.era());
+        let Some(request) = parsed.request() else { return Ok(routes.resolve(&rights, era, None)) };
+        let resolved = self.resolve_when_listed(routes, &rights, era, request).await;
         let sent = Some(&*from.context.headers).filter(|_| era == Era::Modern && from.context.has_headers());
         headers::check_params(sent, request, resolved.header_params())
             .map_err(|error| parsed.reject(error))?;
@@ -29,15 +30,16 @@ impl Pipeline {
     pub(super) async fn resolve_when_listed(
         &self,
         mut routes: Arc<Routes>,
+        rights: &Rights,
         era: Era,
         request: &Request,
     ) -> Resolved {
-        while routes.must_wait(era, request) {
+        while routes.must_wait(rights, era, request) {
             Box::pin(routes.started(era)).await;
             // A reload ends the wait, and may have stopped the upstreams of these routes.
             routes = self.routes();
         }
-        routes.resolve(era, Some(request))
+        routes.resolve(rights, era, Some(request))
     }
 
     /// On a connection that carries further messages, these must not wait behind a request that waits in
@@ -50,7 +52,7 @@ impl Pipeline {
         let parsed = parse(frame.clone(), from.context).ok()?;
         // What follows `initialize` needs its session.
         let request = parsed.request().filter(|request| request.method != Method::Initialize)?;
-        if !routes.must_wait(parsed.era(), request) {
+        if !routes.must_wait(&from.rights(), parsed.era(), request) {
             return None;
         }
         let (pipeline, frame, from) = (self.clone(), frame.clone(), from.detached());

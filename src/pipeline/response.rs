@@ -64,6 +64,7 @@ impl Rejected {
         match (Refusal::by_code(self.error.code), self.error.status) {
             (Some(refusal), _) => refusal.name(),
             (None, 400) => "bad_request",
+            (None, 401) => "unauthorized",
             (None, 404) => "not_found",
             (None, 406) => "not_acceptable",
             (None, 408) => "body_incomplete",

@@ -5,23 +5,27 @@ use std::sync::Arc;
 
 use tokio::sync::watch;
 
+use crate::access::Access;
 use crate::admission::{ClientRates, CurrentRates};
 use crate::config::ServiceConfig;
 use crate::router::Routes;
 
 /// The state under which a message is served.
+#[derive(Clone)]
 pub struct Snapshot {
     /// The providers and their lists.
     pub routes: Arc<Routes>,
     /// Limits on the rates of single clients, if they are on.
     pub rates: Option<Arc<ClientRates>>,
+    /// API keys and roles.
+    pub access: Arc<Access>,
 }
 
 impl Snapshot {
     /// The first one of a node.
     #[must_use]
-    pub fn new(routes: Arc<Routes>, config: &ServiceConfig) -> Arc<Snapshot> {
-        Arc::new(Snapshot { routes, rates: ClientRates::new(config).map(Arc::new) })
+    pub fn new(routes: Arc<Routes>, config: &ServiceConfig, access: Access) -> Arc<Snapshot> {
+        Arc::new(Snapshot { routes, rates: ClientRates::new(config).map(Arc::new), access: Arc::new(access) })
     }
 }
 

@@ -79,7 +79,13 @@ pub(super) async fn renew(pipeline: Arc<Pipeline>) {
             }
         });
     renewed.await;
-    uris.iter().for_each(|uri| notify_subscribers(&pipeline, uri));
+    uris.iter().for_each(|uri| notify_subscribers(&pipeline, uri, None));
+}
+
+/// The request that subscribes to `uri`.
+pub(super) fn request_for(uri: &str) -> Request {
+    let (id, params) = (Id::from_number(0), RawObject::one("uri", uri));
+    Request { id, method: Method::ResourcesSubscribe, params, meta: Meta::default() }
 }
 
 /// Subscribes, and tries again while the upstream has too many requests.
@@ -104,13 +110,9 @@ async fn subscribe_with_backoff(
 /// themselves.
 async fn subscribe(pipeline: &Pipeline, caller: &Caller, uri: &str) -> Result<Option<Held>, RpcError> {
     let (responder, _frames) = Responder::new(None, CancellationToken::new());
-    let request = Request {
-        id: Id::from_number(0),
-        method: Method::ResourcesSubscribe,
-        params: RawObject::one("uri", uri),
-        meta: Meta::default(),
-    };
-    let permitted = permit(pipeline.resolve_when_listed(pipeline.routes(), caller.era(), &request).await);
+    let (request, rights) = (request_for(uri), pipeline.rights(&caller.principal));
+    let permitted =
+        permit(pipeline.resolve_when_listed(pipeline.routes(), &rights, caller.era(), &request).await);
     if let Err(error) = permitted.serve(&request, caller, &responder).await {
         tracing::debug!(uri, error = ?error.message, "an upstream refused a subscription");
         if Refusal::of(&error).is_some() {

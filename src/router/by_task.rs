@@ -75,7 +75,10 @@ impl Tasks {
         }
         match routed.request.params.text("taskId") {
             Some(id) if TaskKey::is_sealed(&id) => {
-                let (index, upstream_id) = self.open(routed.caller, &id).ok_or_else(|| unknown(&id))?;
+                let is_reached =
+                    |(index, _): &(usize, _)| routed.merged.rights.reach(self.providers[*index].name());
+                let (index, upstream_id) =
+                    self.open(routed.caller, &id).filter(is_reached).ok_or_else(|| unknown(&id))?;
                 let mut request = Cow::Borrowed(routed.request);
                 request.to_mut().params.set("taskId", raw(&upstream_id));
                 self.open_related(routed.caller, index, &mut request)?;

@@ -7,6 +7,7 @@ use std::time::Duration;
 
 use futures_util::StreamExt as _;
 use futures_util::future::join_all;
+use serde_json::json;
 
 use super::merge::Route;
 use super::request::RoutedRequest;
@@ -56,10 +57,20 @@ impl Resolved {
                 Target::All => Box::pin(routes.to_all(&routed)).await,
                 Target::Task => Box::pin(routes.tasks.serve(&routed)).await,
                 Target::Node => Err(RpcError::method_not_found(self.era, &request.method)),
+                Target::Refused(text) => {
+                    Ok(raw(&json!({ "content": [{ "type": "text", "text": text }], "isError": true })))
+                }
                 Target::Unknown(error) => Err(RpcError::clone(error)),
             }?;
             Ok(match request.method.ttl_ms() {
-                Some(ttl_ms) if self.era == Era::Modern => add_cache_meta(&result, ttl_ms, "private"),
+                Some(ttl_ms) if self.era == Era::Modern => {
+                    let is_for_all = caller.principal.is_anonymous() && self.merged.rights.are_all();
+                    add_cache_meta(
+                        &if is_for_all { result } else { without_cache_scope(result) },
+                        ttl_ms,
+                        "private",
+                    )
+                }
                 _ => result,
             })
         })
@@ -186,6 +197,12 @@ fn expose_contents(result: &RawJson, usual: &str, exposed: &str) -> RawJson {
     members.to_raw()
 }
 
+/// An upstream calls a result public without knowing that the node shows it only to some clients.
+fn without_cache_scope(result: RawJson) -> RawJson {
+    let members = result.to_object().ok();
+    members.and_then(|mut members| members.remove("cacheScope").map(|_| members.to_raw())).unwrap_or(result)
+}
+
 fn is_not_found(error: &RpcError) -> bool {
     [code::RESOURCE_NOT_FOUND_LEGACY, code::INVALID_PARAMS, code::METHOD_NOT_FOUND].contains(&error.code)
 }
@@ -285,7 +302,7 @@ mod tests {
         let (responder, _frames) = Responder::new(None, CancellationToken::new());
         let response = router
             .routes()
-            .resolve(caller().era(), Some(&request))
+            .resolve(&crate::access::Rights::ALL, caller().era(), Some(&request))
             .serve(&request, &caller(), &responder)
             .await;
         response.map(|result| result.get().to_owned()).map_err(|error| error.code)
@@ -311,8 +328,11 @@ mod tests {
         assert_eq!(call(&router, "tools/call", "{}").await, Err(-32602));
         assert_eq!(call(&router, "nonsense", "{}").await, Err(-32601));
         let cursor = RawObject::parse(r#"{"cursor":7}"#).unwrap();
-        let refused =
-            router.routes().resolve(Era::Legacy, None).page(ListKind::Tools, &cursor, |result| result);
+        let refused = router.routes().resolve(&crate::access::Rights::ALL, Era::Legacy, None).page(
+            ListKind::Tools,
+            &cursor,
+            |result| result,
+        );
         assert_eq!(refused.unwrap_err().code, -32602);
     }
 
@@ -386,7 +406,9 @@ mod tests {
         let (router, _stop) = start(&providers);
         let mut events = router.events();
         providers[1].events.send(Event::ResourceUpdated { uri: "t://same".into() }).unwrap();
-        let Event::ResourceUpdated { uri } = events.recv().await.unwrap() else { panic!("another event") };
+        let Event::UpstreamResourceUpdated { uri, .. } = events.recv().await.unwrap() else {
+            panic!("another event")
+        };
         assert_eq!(&*uri, "b+t://same");
     }
 }

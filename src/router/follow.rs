@@ -11,6 +11,7 @@ use tokio_util::sync::CancellationToken;
 
 use super::merge::{CatalogSource, Merged};
 use super::rewrite::exposed_uri;
+use crate::access::Rights;
 use crate::mcp::{Catalog, Era, Event, Provider};
 
 /// The merged catalogs of one era.
@@ -34,7 +35,7 @@ impl Catalogs {
             newest.catalog = input.borrow_and_update().clone();
             Catalog::fit(&mut newest.catalog, self.era);
         }
-        Arc::new(Merged::of(&self.newest))
+        Arc::new(Merged::of(&self.newest, Rights::ALL))
     }
 
     /// Returns when one has changed; false when none can change any more.
@@ -89,8 +90,9 @@ pub(super) fn follow(
     Followed { merged, catalog, has_started }
 }
 
-/// Forwards the events of a provider: URIs as clients see them with its `prefix`.
+/// Forwards the events of the provider `upstream`: URIs as clients see them with its `prefix`.
 pub(super) async fn follow_events(
+    upstream: Arc<str>,
     prefix: Option<Arc<str>>,
     mut from: broadcast::Receiver<Event>,
     to: broadcast::Sender<Event>,
@@ -98,13 +100,13 @@ pub(super) async fn follow_events(
 ) {
     while let Some(event) = stop.run_until_cancelled(from.recv()).await {
         match event {
-            Ok(Event::ResourceUpdated { uri }) => {
-                if let Some(prefix) = &prefix {
-                    let uri = exposed_uri(prefix, &uri).into();
-                    let _ = to.send(Event::ResourceUpdated { uri });
+            Ok(Event::ResourceUpdated { uri: own }) => {
+                // Clients may have subscribed under its own name too.
+                let exposed = prefix.as_ref().map(|prefix| exposed_uri(prefix, &own).into());
+                for uri in exposed.into_iter().chain([own.clone()]) {
+                    let (upstream, upstream_uri) = (upstream.clone(), own.clone());
+                    let _ = to.send(Event::UpstreamResourceUpdated { uri, upstream, upstream_uri });
                 }
-                // Clients may have subscribed under its own name.
-                let _ = to.send(Event::ResourceUpdated { uri });
             }
             Ok(event) => drop(to.send(event)),
             Err(broadcast::error::RecvError::Lagged(missed)) => {

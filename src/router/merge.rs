@@ -1,16 +1,23 @@
 //! The catalogs of all providers merged into one, with the route back from each name to its provider.
+//!
+//! Each set of rights has a merge of its own, from which all that it does not allow was left out before.
 
 use std::collections::HashMap;
 use std::sync::{Arc, OnceLock};
 
+use parking_lot::RwLock;
 use serde_json::{Value, json};
 
 use super::listing::Pages;
+use crate::access::{Decision, Rights, Usable};
 use crate::mcp::{
-    Catalog, HeaderParam, Item, List, ListKind, RawJson, RawObject, RpcError, ServerCapabilities,
-    TASKS_EXTENSION, header_params, raw,
+    Catalog, HeaderParam, Item, List, ListKind, NODE_PROVIDER, RawJson, RawObject, RpcError,
+    ServerCapabilities, TASKS_EXTENSION, header_params, raw,
 };
 use crate::telemetry::metrics::Histogram;
+
+/// Filtered merges that are kept of one catalog. Further ones replace one of them.
+const VIEWS_MAX: usize = 256;
 
 /// Target of a name: the index of its provider, and the provider's own name.
 #[derive(Debug)]
@@ -24,6 +31,16 @@ pub(super) struct Route {
     pub(super) header_params: Vec<HeaderParam>,
     /// Times of the tool, found at its first call.
     pub(super) durations: OnceLock<Arc<Histogram>>,
+    /// `None` if it is in no list, so that the rights were not asked about it yet.
+    pub(super) listed: Option<Listed>,
+}
+
+/// What the rights have seen and decided of an entry of a list.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Listed {
+    pub(super) is_read_only: bool,
+    /// Only some arguments are allowed.
+    pub(super) is_limited: bool,
 }
 
 impl Route {
@@ -42,11 +59,13 @@ impl Route {
             exposed,
             header_params: Vec::new(),
             durations: OnceLock::new(),
+            listed: None,
         })
     }
 }
 
 /// One provider's part in a merge.
+#[derive(Clone)]
 pub(super) struct CatalogSource {
     pub(super) name: Arc<str>,
     /// Prefix of its names; `None`: they are shown unchanged.
@@ -57,8 +76,11 @@ pub(super) struct CatalogSource {
 /// The merged view of one era.
 pub(super) struct Merged {
     pub(super) catalog: Arc<Catalog>,
-    names: Vec<Arc<str>>,
-    prefixes: Vec<Option<Arc<str>>>,
+    /// It has only what these allow.
+    pub(super) rights: Rights,
+    /// The whole catalogs.
+    pub(super) sources: Vec<CatalogSource>,
+    views: RwLock<HashMap<Rights, Arc<Merged>>>,
     /// By provider: the capabilities it declares.
     pub(super) capabilities: Vec<ServerCapabilities>,
     /// By list, in the order of its kinds.
@@ -67,27 +89,58 @@ pub(super) struct Merged {
 }
 
 impl Merged {
-    /// Merges `sources`, in their order. Of two entries with the same name, the first is shown.
-    pub(super) fn of(sources: &[CatalogSource]) -> Merged {
-        let [tools, prompts, resources, templates] = ListKind::ALL.map(|kind| merge_list(sources, kind));
+    /// Merges what `rights` allow of `sources`, in their order. Of two entries with the same name, the first is
+    /// shown.
+    pub(super) fn of(sources: &[CatalogSource], rights: Rights) -> Merged {
+        let [tools, prompts, resources, templates] =
+            ListKind::ALL.map(|kind| merge_list(sources, kind, &rights));
         let routes = [tools.1, prompts.1, resources.1, templates.1];
+        // Those of the node stay, so that a client without rights gets empty lists and is told when they fill.
+        let capabilities =
+            sources.iter().map(|source| match rights.reach(&source.name) || &*source.name == NODE_PROVIDER {
+                true => source.catalog.capabilities.clone(),
+                false => ServerCapabilities::default(),
+            });
+        let capabilities: Vec<_> = capabilities.collect();
+        let is_shown = |index: usize| {
+            rights.are_all()
+                || routes.iter().flat_map(|list| list.exposed.values()).any(|route| route.provider == index)
+        };
+        let shown =
+            sources.iter().enumerate().filter_map(|(index, source)| is_shown(index).then_some(source));
         let catalog = Catalog {
-            capabilities: merge_capabilities(sources),
-            instructions: merge_instructions(sources),
+            capabilities: merge_capabilities(&capabilities),
+            instructions: merge_instructions(shown),
             tools: tools.0,
             prompts: prompts.0,
             resources: resources.0,
             templates: templates.0,
         };
         let pages = ListKind::ALL.map(|kind| Pages::of(catalog.list(kind)));
-        Merged {
-            catalog: Arc::new(catalog),
-            names: sources.iter().map(|source| source.name.clone()).collect(),
-            prefixes: sources.iter().map(|source| source.prefix.clone()).collect(),
-            capabilities: sources.iter().map(|source| source.catalog.capabilities.clone()).collect(),
-            routes,
-            pages,
+        let (catalog, sources) = (Arc::new(catalog), sources.to_vec());
+        Merged { catalog, rights, sources, views: RwLock::default(), capabilities, routes, pages }
+    }
+
+    /// The part of this whole catalog that `rights` allow.
+    pub(super) fn view(self: Arc<Self>, rights: &Rights) -> Arc<Merged> {
+        if rights.are_all() {
+            return self;
         }
+        if let Some(view) = self.views.read().get(rights) {
+            return view.clone();
+        }
+        let (view, mut views) = (Arc::new(Merged::of(&self.sources, rights.clone())), self.views.write());
+        if let Some(other) = views.keys().next().filter(|_| views.len() >= VIEWS_MAX).cloned() {
+            views.remove(&other);
+        }
+        views.entry(rights.clone()).or_insert(view).clone()
+    }
+
+    /// `route` as rules see it.
+    pub(super) fn usable<'a>(&'a self, route: &'a Route) -> Usable<'a> {
+        let (upstream, is_read_only) =
+            (&self.sources[route.provider].name, route.listed.is_some_and(|it| it.is_read_only));
+        Usable { kind: route.kind, upstream, name: &route.upstream_name, is_read_only }
     }
 
     /// A page of the list `kind`, as `stamp` completes it when the list is new.
@@ -112,8 +165,9 @@ impl Merged {
             || routes.upstream_name.get(name).filter(|all| all.len() == 1).and_then(|all| all.first());
         let with_prefix = || {
             let (upstream, upstream_name) = name.split_once(kind.separator())?;
-            let is_meant =
-                |provider: usize| *self.names[provider] == *upstream && self.prefixes[provider].is_none();
+            let is_meant = |provider: usize| {
+                *self.sources[provider].name == *upstream && self.sources[provider].prefix.is_none()
+            };
             routes.exposed.get(upstream_name).filter(|route| is_meant(route.provider))
         };
         routes.exposed.get(name).or_else(alone).or_else(with_prefix)
@@ -132,7 +186,7 @@ impl Merged {
     /// The name that clients see for `upstream_name` of `provider`; `upstream_name` itself if it is not
     /// listed.
     pub(super) fn expose(&self, kind: ListKind, provider: usize, upstream_name: &Arc<str>) -> Arc<str> {
-        let Some(Some(prefix)) = self.prefixes.get(provider) else { return upstream_name.clone() };
+        let Some(prefix) = &self.sources[provider].prefix else { return upstream_name.clone() };
         let prefixed = kind.prefixed(prefix, upstream_name);
         let route = self.routes[kind as usize].exposed.get(&*prefixed);
         if route.is_some_and(|route| route.provider == provider) {
@@ -165,12 +219,18 @@ struct ListRoutes {
     upstream_name: HashMap<Arc<str>, Vec<Arc<Route>>>,
 }
 
-fn merge_list(sources: &[CatalogSource], kind: ListKind) -> (List, ListRoutes) {
+fn merge_list(sources: &[CatalogSource], kind: ListKind, rights: &Rights) -> (List, ListRoutes) {
     let (mut merged, mut routes) = (List::default(), ListRoutes::default());
     for (provider, source) in sources.iter().enumerate() {
         let list = source.catalog.list(kind);
         merged.version += list.version;
         for item in &list.items {
+            let is_read_only = !rights.are_all() && kind == ListKind::Tools && item.has_hint("readOnlyHint");
+            let decision =
+                rights.decide(Usable { kind, upstream: &source.name, name: &item.key, is_read_only });
+            if !decision.shows() {
+                continue;
+            }
             let exposed = match &source.prefix {
                 Some(prefix) => renamed(kind, prefix, item),
                 None => item.clone(),
@@ -182,6 +242,7 @@ fn merge_list(sources: &[CatalogSource], kind: ListKind) -> (List, ListRoutes) {
                 exposed: exposed.key.clone(),
                 header_params: if kind == ListKind::Tools { header_params(&item.raw) } else { Vec::new() },
                 durations: OnceLock::new(),
+                listed: Some(Listed { is_read_only, is_limited: matches!(decision, Decision::Limited(_)) }),
             });
             if routes.exposed.contains_key(&exposed.key) {
                 continue;
@@ -204,9 +265,9 @@ fn renamed(kind: ListKind, provider: &str, item: &Item) -> Item {
 }
 
 /// The union: an object's members are united, `true` wins over `false`.
-fn merge_capabilities(sources: &[CatalogSource]) -> ServerCapabilities {
+fn merge_capabilities(all: &[ServerCapabilities]) -> ServerCapabilities {
     let mut united = json!({});
-    for (name, value) in sources.iter().flat_map(|source| source.catalog.capabilities.0.iter()) {
+    for (name, value) in all.iter().flat_map(|capabilities| capabilities.0.iter()) {
         if let Ok(value) = serde_json::from_str::<Value>(value.get()) {
             unite(&mut united, json!({ name: value }));
         }
@@ -233,9 +294,8 @@ fn unite(old: &mut Value, new: Value) {
     }
 }
 
-fn merge_instructions(sources: &[CatalogSource]) -> Option<Arc<str>> {
+fn merge_instructions<'a>(sources: impl Iterator<Item = &'a CatalogSource>) -> Option<Arc<str>> {
     let texts: Vec<_> = sources
-        .iter()
         .filter_map(|source| source.catalog.instructions.as_ref().map(|text| (&source.name, text)))
         .collect();
     match texts.as_slice() {
@@ -251,6 +311,10 @@ fn merge_instructions(sources: &[CatalogSource]) -> Option<Arc<str>> {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    fn merge(sources: &[CatalogSource]) -> Merged {
+        Merged::of(sources, Rights::ALL)
+    }
 
     fn source(name: &str, prefix: Option<&str>, tools: &[&str]) -> CatalogSource {
         let items = tools.iter().map(|tool| {
@@ -269,7 +333,7 @@ mod tests {
     fn names_depend_on_the_configuration_alone_and_own_names_lead_to_their_only_owner() {
         let node = source("node", None, &["echo"]);
         let both = [source("a", Some("a"), &["echo", "x"]), source("b", Some("b"), &["x", "y"]), node];
-        let merged = Merged::of(&both);
+        let merged = merge(&both);
         let names: Vec<&str> = merged.catalog.tools.items.iter().map(|item| &*item.key).collect();
         assert_eq!(names, ["a__echo", "a__x", "b__x", "b__y", "echo"]);
         let to = |name: &str| {
@@ -285,7 +349,7 @@ mod tests {
 
     #[test]
     fn a_name_with_a_prefix_still_works_when_the_upstream_is_the_only_one() {
-        let merged = Merged::of(&[source("a", None, &["x"]), source("node", None, &["echo", "x"])]);
+        let merged = merge(&[source("a", None, &["x"]), source("node", None, &["echo", "x"])]);
         let to = |name: &str| {
             merged.route(ListKind::Tools, name).map(|to| (to.provider, to.upstream_name.to_string()))
         };
@@ -295,7 +359,7 @@ mod tests {
 
     #[test]
     fn a_renamed_tool_keeps_its_other_members_raw() {
-        let merged = Merged::of(&[source("a", Some("a"), &["x"])]);
+        let merged = merge(&[source("a", Some("a"), &["x"])]);
         let expected = r#"{"name":"a__x","inputSchema":{"type":"object"},"x":1.0}"#;
         assert_eq!(merged.catalog.tools.items[0].raw.get(), expected);
     }

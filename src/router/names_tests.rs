@@ -121,8 +121,11 @@ async fn call(router: &Router, caller: &Caller, method: &str, params: &Value) ->
     let text = json!({"jsonrpc": "2.0", "id": 1, "method": method, "params": params}).to_string();
     let Ok(Message::Request(request)) = parse(text.to_owned()) else { panic!("no request: {text}") };
     let (responder, _frames) = Responder::new(None, CancellationToken::new());
-    let response =
-        router.routes().resolve(caller.era(), Some(&request)).serve(&request, caller, &responder).await;
+    let response = router
+        .routes()
+        .resolve(&crate::access::Rights::ALL, caller.era(), Some(&request))
+        .serve(&request, caller, &responder)
+        .await;
     response.unwrap_or_else(|error| panic!("{method} {params}: {error}")).get().to_owned()
 }
 

@@ -8,6 +8,9 @@ use std::sync::Arc;
 use crate::auth::Principal;
 use crate::mcp::Caller;
 
+/// Begins the owner of clients without session and without credentials.
+const NOBODY: &str = "nobody";
+
 /// One owner of tasks.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub(super) struct Owner(Arc<str>);
@@ -23,7 +26,8 @@ impl Owner {
 
     /// A client without a session.
     pub(super) fn principal(principal: &Principal) -> Owner {
-        Owner(if principal.is_anonymous() { "".into() } else { format!("principal {principal}").into() })
+        let kind = if principal.is_anonymous() { NOBODY } else { "principal" };
+        Owner(format!("{kind} {}", principal.as_owner()).into())
     }
 
     /// The legacy session `key`.
@@ -33,7 +37,7 @@ impl Owner {
 
     /// Whether the owner can be distinguished from others.
     pub(super) fn is_somebody(&self) -> bool {
-        !self.0.is_empty()
+        !self.0.starts_with(NOBODY)
     }
 
     /// Bytes that seals are bound to.

@@ -5,8 +5,10 @@ use std::sync::Arc;
 
 use super::merge::{Merged, Route};
 use super::routes::Routes;
+use crate::access::Rights;
 use crate::mcp::{
-    Catalog, Era, HeaderParam, ListKind, Method, RawJson, RawObject, Request, ResolvedName, Routing, RpcError,
+    Caller, Catalog, Era, HeaderParam, ListKind, Method, Notification, RawJson, RawObject, Request,
+    ResolvedName, Routing, RpcError,
 };
 
 /// The target of one message, with the routes and the lists in which it was found.
@@ -29,15 +31,18 @@ pub(super) enum Target {
     Entry(Arc<Route>),
     /// One of the providers that may have an unlisted resource: the one with its prefix, then the others.
     Search { uri: Arc<str>, by_prefix: Option<Arc<Route>>, others: Vec<Arc<Route>> },
+    /// Nobody; the client gets a result of its tool with this error text.
+    Refused(String),
     /// Nobody; the client gets this error.
     Unknown(Box<RpcError>),
 }
 
 impl Routes {
-    /// Finds the target of `request` in the lists as they are now, or the node for another message.
+    /// Finds the target of `request` in what `rights` allow of the lists as they are now, or the node for
+    /// another message.
     #[must_use]
-    pub fn resolve(self: Arc<Self>, era: Era, request: Option<&Request>) -> Resolved {
-        let merged = self.merged(era);
+    pub fn resolve(self: Arc<Self>, rights: &Rights, era: Era, request: Option<&Request>) -> Resolved {
+        let merged = self.merged(era).view(rights);
         let target = request.map_or(Ok(Target::Node), |request| self.target(&merged, request));
         let target = target.unwrap_or_else(|error| Target::Unknown(Box::new(error)));
         Resolved { routes: self, merged, era, target }
@@ -46,11 +51,11 @@ impl Routes {
     /// Whether `request` has to wait for [`Routes::started`], because an upstream that starts may change its
     /// response. Many clients ask for lists, and for what the node says of itself, only once.
     #[must_use]
-    pub fn must_wait(&self, era: Era, request: &Request) -> bool {
+    pub fn must_wait(&self, rights: &Rights, era: Era, request: &Request) -> bool {
         if self.has_started(era) {
             return false;
         }
-        let (method, merged) = (&request.method, self.merged(era));
+        let (method, merged) = (&request.method, self.merged(era).view(rights));
         matches!(method.routing(), Routing::List(_))
             || matches!(method, Method::Initialize | Method::Discover)
             || !self.target(&merged, request).is_ok_and(|target| is_listed(&merged, &target))
@@ -73,7 +78,9 @@ impl Routes {
             return Ok(route.clone());
         }
         // An upstream that has not listed its tools yet returns its own state.
-        let not_listed = || self.providers.iter().enumerate().filter(|(_, provider)| !provider.is_listed());
+        let reached =
+            || self.providers.iter().enumerate().filter(|(_, provider)| merged.rights.reach(provider.name()));
+        let not_listed = || reached().filter(|(_, provider)| !provider.is_listed());
         for (index, provider) in not_listed() {
             if let Some(own) =
                 provider.prefix().and_then(|prefix| name.strip_prefix(&kind.prefixed(prefix, "")))
@@ -109,7 +116,8 @@ impl Routes {
         }
         // An unlisted one from a result. Another provider may have URIs that begin like this.
         let by_prefix = self.providers.iter().enumerate().find_map(|(index, provider)| {
-            let own = uri.strip_prefix(&kind.prefixed(provider.prefix()?, ""))?;
+            let prefix = provider.prefix().filter(|_| merged.rights.reach(provider.name()))?;
+            let own = uri.strip_prefix(&kind.prefixed(prefix, ""))?;
             Some(Route::unlisted(kind, index, own, uri))
         });
         let offering =
@@ -156,7 +164,7 @@ fn is_listed(merged: &Merged, target: &Target) -> bool {
     match target {
         Target::Node | Target::All | Target::Task => true,
         Target::Entry(route) => merged.route(route.kind, &route.exposed).is_some(),
-        Target::Search { .. } | Target::Unknown(_) => false,
+        Target::Search { .. } | Target::Refused(_) | Target::Unknown(_) => false,
     }
 }
 
@@ -211,11 +219,14 @@ impl Resolved {
         matches!(&self.target, Target::Entry(route) if self.routes.providers[route.provider].resumes(request))
     }
 
-    /// Drops each target that its provider hides. For the client it then does not exist.
+    /// Drops each target that its provider hides, or that is in no list and not allowed by the rights. For the
+    /// client it then does not exist.
     pub fn drop_hidden(&mut self) {
-        let providers = &self.routes.providers;
-        let is_hidden =
-            |route: &Arc<Route>| providers[route.provider].hides(route.kind, &route.upstream_name);
+        let (providers, merged) = (&self.routes.providers, &self.merged);
+        let is_hidden = |route: &Arc<Route>| {
+            providers[route.provider].hides(route.kind, &route.upstream_name)
+                || route.listed.is_none() && !merged.rights.decide(merged.usable(route)).shows()
+        };
         match &mut self.target {
             Target::Entry(route) if is_hidden(route) => {
                 self.target = Target::Unknown(Box::new(match route.kind {
@@ -230,6 +241,39 @@ impl Resolved {
             }
             _ => {}
         }
+    }
+
+    /// Refuses the call `request` if the rights allow its tool only with other arguments.
+    ///
+    /// # Errors
+    /// -32602 if two JSON readers could find different arguments.
+    pub fn check_arguments(&mut self, request: &Request) -> Result<(), RpcError> {
+        if let Target::Entry(route) = &self.target
+            && route.kind == ListKind::Tools
+            && route.listed.is_none_or(|listed| listed.is_limited)
+            && let Some(text) =
+                self.merged.rights.refusal_of_arguments(self.merged.usable(route), &request.params)?
+        {
+            self.target = Target::Refused(text);
+        }
+        Ok(())
+    }
+
+    /// The indexes of the providers that may be asked for the resource.
+    #[must_use]
+    pub fn providers(&self) -> Vec<usize> {
+        match &self.target {
+            Target::Entry(route) => vec![route.provider],
+            Target::Search { by_prefix, others, .. } => {
+                by_prefix.iter().chain(others).map(|it| it.provider).collect()
+            }
+            _ => Vec::new(),
+        }
+    }
+
+    /// Forwards a client's notification to every provider that the rights reach.
+    pub fn notify(&self, notification: &Notification, caller: &Caller) {
+        self.routes.notify(notification, caller, &self.merged.rights);
     }
 
     /// The requested page of the list `kind`, completed by `stamp` if the list is new.

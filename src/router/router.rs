@@ -25,6 +25,7 @@ pub struct Router {
     legacy: watch::Receiver<Arc<Catalog>>,
     modern: watch::Receiver<Arc<Catalog>>,
     events: broadcast::Sender<Event>,
+    roles: watch::Sender<()>,
     start_wait: Duration,
     shared: Shared,
     stop: CancellationToken,
@@ -46,14 +47,15 @@ impl Router {
         let tasks = Arc::new(TaskMemory::new(task_key));
         let shared = Shared { tasks, metrics };
         let first = Routes::start(providers, start_wait, &shared, &events, stop.child_token());
-        let routes = watch::Sender::new(first);
+        let (routes, roles) = (watch::Sender::new(first), watch::Sender::new(()));
         let [legacy, modern] = [Era::Legacy, Era::Modern].map(|era| {
             let (catalogs, catalog) = watch::channel(routes.borrow().catalog(era));
-            tokio::spawn(stop.clone().run_until_cancelled_owned(publish(routes.subscribe(), era, catalogs)));
+            let publishing = publish(routes.subscribe(), roles.subscribe(), era, catalogs);
+            tokio::spawn(stop.clone().run_until_cancelled_owned(publishing));
             catalog
         });
         let stop = stop.clone();
-        Arc::new(Router { routes, legacy, modern, events, start_wait, shared, stop })
+        Arc::new(Router { routes, legacy, modern, events, roles, start_wait, shared, stop })
     }
 
     /// Changes to `providers`. `publish` gets their routes before any client is notified of new lists.
@@ -62,6 +64,12 @@ impl Router {
         let next = Routes::start(providers, self.start_wait, &self.shared, &self.events, stop);
         publish(next.clone());
         self.routes.send_replace(next).retire();
+    }
+
+    /// Tells the readers of catalogs and events that all lists may have changed for their clients.
+    pub fn roles_changed(&self) {
+        let _ = self.events.send(Event::RolesChanged);
+        self.roles.send_replace(());
     }
 
     /// The current set of providers. Requests take theirs from a snapshot.
@@ -87,7 +95,12 @@ impl Router {
 }
 
 /// Publishes the catalog of `era` of the newest routes.
-async fn publish(mut newest: watch::Receiver<Arc<Routes>>, era: Era, catalogs: watch::Sender<Arc<Catalog>>) {
+async fn publish(
+    mut newest: watch::Receiver<Arc<Routes>>,
+    mut roles: watch::Receiver<()>,
+    era: Era,
+    catalogs: watch::Sender<Arc<Catalog>>,
+) {
     // Versions differ for readers exactly if the lists do, also from one set of providers to the next.
     let mut offsets = [0; ListKind::ALL.len()];
     loop {
@@ -101,6 +114,7 @@ async fn publish(mut newest: watch::Receiver<Arc<Routes>>, era: Era, catalogs: w
             });
             tokio::select! {
                 Ok(()) = catalog.changed() => {}
+                Ok(()) = roles.changed() => offsets = offsets.map(|offset: u64| offset.wrapping_add(1)),
                 changed = newest.changed() => match changed {
                     Ok(()) => break,
                     Err(_) => return,

@@ -1,5 +1,6 @@
 //! One set of providers: their merged lists, and the messages that go to all of them.
 
+use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -14,8 +15,11 @@ use super::names::warn_of_names;
 use super::owner::Owner;
 use super::rewrite::ProviderNames;
 use super::task_memory::TaskMemory;
+use crate::access::{Rights, Usable};
 use crate::auth::Principal;
-use crate::mcp::{Caller, Catalog, Era, Event, Notification, Provider, RawJson, RawObject, TaskName};
+use crate::mcp::{
+    Caller, Catalog, Era, Event, ListKind, Notification, Provider, RawJson, RawObject, TaskName,
+};
 use crate::telemetry::metrics::Registry;
 
 /// One set of providers: the route from a request to each of them, and their lists as one.
@@ -49,7 +53,7 @@ impl Routes {
         for provider in &providers {
             let (name, prefix) = (shared.tasks.key.name_of(&**provider), provider.prefix().map(Arc::from));
             let (from, to) = (provider.events(), events.clone());
-            tokio::spawn(follow_events(prefix.clone(), from, to, stop.clone()));
+            tokio::spawn(follow_events(provider.name().into(), prefix.clone(), from, to, stop.clone()));
             provider.learn_names(Arc::new(ProviderNames { name, prefix, memory: shared.tasks.clone() }));
         }
         let providers: Arc<[_]> = providers.into();
@@ -100,9 +104,9 @@ impl Routes {
         self.followed(era).has_started.wait().await;
     }
 
-    /// Forwards a client's notification to every provider.
-    pub fn notify(&self, notification: &Notification, caller: &Caller) {
-        for provider in &*self.providers {
+    /// Forwards a client's notification to every provider that its `rights` reach.
+    pub(super) fn notify(&self, notification: &Notification, caller: &Caller, rights: &Rights) {
+        for provider in self.providers.iter().filter(|provider| rights.reach(provider.name())) {
             provider.notify(notification, caller);
         }
     }
@@ -113,6 +117,39 @@ impl Routes {
             provider.session_ended(session_key);
         }
         self.tasks.session_ended(session_key);
+    }
+
+    /// Lets every provider free what belongs to principals that `exists` denies.
+    pub fn retain_principals(&self, exists: &dyn Fn(&Principal) -> bool) {
+        self.providers.iter().for_each(|provider| provider.retain_principals(exists));
+    }
+
+    /// Ends what a legacy session has at the providers that its `rights` no longer reach.
+    pub fn withdraw(&self, session_key: &str, rights: &Rights) {
+        let others = self.providers.iter().filter(|provider| !rights.reach(provider.name()));
+        others.for_each(|provider| provider.session_ended(session_key));
+    }
+
+    /// Gives `read` each entry of all lists once: its name for clients, and what rules see of it.
+    pub fn with_entries<T>(&self, read: impl FnOnce(&[String], &[Usable<'_>]) -> T) -> T {
+        let eras = [Era::Legacy, Era::Modern].map(|era| self.merged(era));
+        let mut all = BTreeMap::new();
+        for (source, kind) in
+            eras.iter().flat_map(|merged| &merged.sources).flat_map(|it| ListKind::ALL.map(|kind| (it, kind)))
+        {
+            for item in &source.catalog.list(kind).items {
+                let exposed = source
+                    .prefix
+                    .as_ref()
+                    .map_or_else(|| item.key.to_string(), |it| kind.prefixed(it, &item.key));
+                let is_read_only = kind == ListKind::Tools && item.has_hint("readOnlyHint");
+                let usable = Usable { kind, upstream: &source.name, name: &item.key, is_read_only };
+                all.entry((kind as usize, exposed, usable.upstream)).or_insert(usable);
+            }
+        }
+        let (names, usables): (Vec<_>, Vec<_>) =
+            all.into_iter().map(|((_, name, _), usable)| (name, usable)).unzip();
+        read(&names, &usables)
     }
 
     /// The task for which a modern listener gives the id `id`; `None` if it belongs to another client or does

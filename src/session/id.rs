@@ -1,19 +1,27 @@
 //! Session ids: `<node>.<random><authenticator>`, so that every node and proxy sees the home of a session.
 //!
-//! With 160 random bits an id cannot be guessed. It identifies a session but is not a credential. The
-//! authenticator is a truncated HMAC of the rest, so a node forwards no request for a made-up id.
+//! With 160 random bits an id cannot be guessed. Whoever has it can use the session, so spans and logs have
+//! only its digest. The authenticator is a truncated HMAC of the rest, so a node forwards no request for a
+//! made-up id.
 
 use std::sync::Arc;
 
 use data_encoding::HEXLOWER;
 use erlmcp_peer::random;
-use ring::hmac;
+use ring::{digest, hmac};
 use subtle::ConstantTimeEq as _;
 
 /// Longest id that is looked up at all.
 pub const ID_LENGTH_MAX: usize = 128;
 const RANDOM_BYTES: usize = 20;
 const AUTHENTICATOR_BYTES: usize = 8;
+const DIGEST_BYTES: usize = 8;
+
+/// The name of the session `id` in spans and logs: the first 16 hex digits of its SHA-256.
+#[must_use]
+pub fn id_digest(id: &str) -> String {
+    HEXLOWER.encode(&digest::digest(&digest::SHA256, id.as_bytes()).as_ref()[..DIGEST_BYTES])
+}
 
 /// Makes the session ids of this node, and recognises those of its cluster.
 #[derive(Clone, Debug)]

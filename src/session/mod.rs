@@ -16,7 +16,7 @@ mod streams;
 mod table;
 
 pub use eviction::Shortage;
-pub use id::{ID_LENGTH_MAX, SessionIds};
+pub use id::{ID_LENGTH_MAX, SessionIds, id_digest};
 pub use level::passes;
 pub use log::{EventId, LoggedEvent};
 pub use reader::{Reader, StreamGone};

@@ -244,6 +244,12 @@ impl Session {
         Ok(Reader::new(self.clone(), stream, number, start))
     }
 
+    /// The URIs to which it subscribes.
+    #[must_use]
+    pub fn subscriptions(&self) -> Vec<Arc<str>> {
+        self.state.lock().subscriptions.keys().cloned().collect()
+    }
+
     /// The request whose response ends `stream`; `None` for the session's own.
     #[must_use]
     pub fn request_of(&self, stream: u64) -> Option<Id> {

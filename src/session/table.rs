@@ -78,7 +78,7 @@ impl Sessions {
             if !self.budget.has_room(params.described_bytes) {
                 return Err(Refusal::SessionBytesFull);
             }
-            let of_principal = counts.by_principal.entry(params.principal.clone()).or_default();
+            let of_principal = counts.by_principal.entry(params.principal.clone().at(None)).or_default();
             if *of_principal >= limits.per_principal_max as usize && !params.principal.is_anonymous() {
                 return Err(Refusal::PrincipalSessionsFull);
             }
@@ -187,7 +187,7 @@ impl Sessions {
         let mut counts = self.counts.lock();
         counts.all -= 1;
         counts.holders.remove(session);
-        let principal = &session.params().principal;
+        let principal = &session.params().principal.clone().at(None);
         if let Some(count) = counts.by_principal.get_mut(principal) {
             *count -= 1;
             if *count == 0 {

@@ -1,5 +1,8 @@
 //! The connection and the client of an HTTP request.
 
+use std::sync::Arc;
+
+use crate::access::Key;
 use crate::auth::Client;
 use crate::net::Admitted;
 use crate::pipeline::Connection;
@@ -11,6 +14,8 @@ pub(super) struct ConnectionInfo {
     pub(super) client: Client,
     /// `None` if the connection was refused, and may only finish calls at a node that stops.
     pub(super) connection: Option<Admitted>,
+    /// Its API key, once that is checked.
+    pub(super) key: Option<Arc<Key>>,
 }
 
 impl ConnectionInfo {

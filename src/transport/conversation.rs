@@ -15,10 +15,12 @@ use bytes::Bytes;
 use futures_util::FutureExt as _;
 use futures_util::future::BoxFuture;
 use futures_util::stream::{self, AbortHandle, BoxStream, SelectAll, Stream, StreamExt as _};
+use tokio_util::sync::WaitForCancellationFutureOwned;
 
 use super::link::{Link, Received};
 use super::{HttpService, response};
-use crate::auth::Client;
+use crate::access::{Authenticated, Key};
+use crate::auth::{Client, ClientKey, Principal};
 use crate::mcp::refusal::Refusal;
 use crate::mcp::{Id, one_line};
 use crate::memory::Charge;
@@ -60,6 +62,19 @@ pub(super) struct Conversation {
     waiting: VecDeque<Waiting>,
     /// Messages that wait to be written; `None` without any.
     output: Option<Arc<OutputQueue>>,
+    credential: Credential,
+}
+
+/// State of the client's credential.
+enum Credential {
+    /// The first message has it, if there is one.
+    Awaited,
+    /// Nothing to watch.
+    Accepted,
+    /// Resolves when the key ends.
+    Key(Pin<Box<WaitForCancellationFutureOwned>>),
+    /// No further message is read.
+    Refused,
 }
 
 /// Something that runs on a connection.
@@ -125,7 +140,55 @@ impl Conversation {
             cancellable: HashMap::new(),
             waiting: VecDeque::new(),
             output: None,
+            credential: if transport == Transport::Tcp { Credential::Awaited } else { Credential::Accepted },
         })
+    }
+
+    /// Lets it end with `key`.
+    pub(super) fn until_ended(mut self: Box<Self>, key: Option<&Key>) -> Box<Conversation> {
+        self.watch(key);
+        self
+    }
+
+    fn watch(&mut self, key: Option<&Key>) {
+        self.credential = key.map_or(Credential::Accepted, |key| Credential::Key(Box::pin(key.ended())));
+    }
+
+    /// The client to which its memory is charged.
+    pub(super) fn client(&self) -> ClientKey {
+        self.context.client.key()
+    }
+
+    /// Checks the credential in the first message, `frame`. Returns any message that is to be served.
+    fn authenticate(&mut self, frame: Bytes) -> Option<Bytes> {
+        if !matches!(self.credential, Credential::Awaited) {
+            return Some(frame);
+        }
+        match self.pipeline.authenticate_by_message(&frame) {
+            Ok(Authenticated { principal, key }) => {
+                self.context.client.principal = principal;
+                self.watch(key.as_deref());
+                Some(frame)
+            }
+            Err(rejected) => {
+                self.credential = Credential::Refused;
+                self.refuse(rejected);
+                None
+            }
+        }
+    }
+
+    /// Whether the credential is refused. When its key ends, all that runs ends too, and the client is told.
+    fn poll_refused(&mut self, cx: &mut Context<'_>) -> bool {
+        if let Credential::Key(ended) = &mut self.credential
+            && ended.poll_unpin(cx).is_ready()
+        {
+            (self.own, self.calls, self.streams, self.output) = (None, None, None, None);
+            self.waiting.clear();
+            self.credential = Credential::Refused;
+            self.queue(Rejected::from(Key::refusal()).outcome().body);
+        }
+        matches!(self.credential, Credential::Refused)
     }
 
     /// Serves what arrives on `link` until there is nothing left to do for now. `leaves` resolves when the
@@ -157,6 +220,7 @@ impl Conversation {
                 Step::Released(frame) => (frame, false),
                 Step::Pause(pause) => return Ok(pause),
             };
+            let Some(frame) = self.authenticate(frame) else { continue };
             let is_large = frame.len() > LARGE_BYTES;
             let frame = match closing {
                 Some(Pause::Leaves(_)) if self.calls.is_some() => self.refuse_new(frame),
@@ -177,7 +241,12 @@ impl Conversation {
         link: &mut L,
         closing: &mut Option<Pause>,
     ) -> Poll<Result<Step, L::Error>> {
+        let is_refused = self.poll_refused(cx);
         let is_sent = self.poll_write(cx, link)?.is_ready();
+        if is_refused {
+            let is_over = is_sent && self.calls.is_none();
+            return if is_over { Poll::Ready(Ok(Step::Pause(Pause::Ended))) } else { Poll::Pending };
+        }
         if (!self.is_full() || matches!(closing, Some(Pause::Leaves(_))))
             && let Some(waiting) = self.waiting.pop_front()
         {
@@ -387,13 +456,20 @@ impl Conversation {
         });
     }
 
-    /// Whether the client has a session, a call or a stream, so that its state must be kept while it is idle.
+    /// Whether the client has a principal, a session, a call or a stream, so that its state must be kept while
+    /// it is idle.
     pub(super) fn is_needed(&self) -> bool {
-        self.context.session_id.is_some() || self.calls.is_some() || self.streams.is_some()
+        self.context.client.principal != Principal::ANONYMOUS
+            || self.context.session_id.is_some()
+            || self.calls.is_some()
+            || self.streams.is_some()
     }
 
     /// Runs the calls of an idle connection. Ready when there is something to write or to begin.
     pub(super) fn poll_idle(&mut self, cx: &mut Context<'_>) -> Poll<()> {
+        if self.poll_refused(cx) {
+            return Poll::Ready(());
+        }
         match self.poll_calls(cx).or_else(|| self.poll_streams(cx)) {
             Some(message) => {
                 self.queue(message);

@@ -67,7 +67,8 @@ impl StreamBody {
 
 async fn write_chunk(socket: &mut Socket<Stream>, bytes: Bytes) -> io::Result<()> {
     let size = format!("{:X}\r\n", bytes.len());
-    socket.write_all_buf(&mut size.as_bytes().chain(bytes).chain(&b"\r\n"[..])).await
+    socket.write_all_buf(&mut size.as_bytes().chain(bytes).chain(&b"\r\n"[..])).await?;
+    poll_fn(|cx| socket.poll_sent(cx)).await
 }
 
 impl Body for StreamBody {

@@ -37,12 +37,14 @@ use super::response_body::ResponseBody;
 use super::websocket::{BecomesWebSocket, WebSocket};
 use super::{HttpService, sse, streamable};
 use crate::admission::{AcceptRate, CurrentRates};
-use crate::auth::Client;
 use crate::auth::client_address::{ClientAddress, TrustedProxies};
+use crate::auth::{Client, ClientKey};
 use crate::config::{self, ServiceConfig};
 use crate::mcp::refusal::Refusal;
 use crate::memory::ClientMemory;
-use crate::net::{Admitted, Ending, PARTING_TIME, Protocol, Serving, Socket, SocketLimits, Stream, part};
+use crate::net::{
+    Admitted, Ending, PARTING_TIME, Protocol, Serving, Socket, SocketLimits, Stream, TlsAcceptor, part,
+};
 use crate::pipeline::Pipeline;
 use crate::util::timer;
 use crate::util::timer::Deadline;
@@ -59,6 +61,10 @@ const LAST_BODY_MAX: usize = 256 * 1024;
 
 /// Time without a request after which a connection is parked.
 const PARK_TIME: Duration = Duration::from_secs(1);
+
+/// Response to plain HTTP on a port with TLS.
+const USE_TLS: &str = "HTTP/1.1 400 Bad Request\r\nContent-Type: text/plain\r\nContent-Length: 53\r\n\
+                       Connection: close\r\n\r\nThis port uses TLS: connect with https:// or wss://.\n";
 
 /// State that the last response leaves to its connection.
 #[derive(Default)]
@@ -100,17 +106,20 @@ pub struct HttpProtocol {
     /// Each request holds a clone until its response is ready to be written.
     requests: Arc<()>,
     rates: CurrentRates,
+    tls: Option<Arc<TlsAcceptor>>,
 }
 
 impl HttpProtocol {
     /// Serves `routes`, and `/mcp` by `edge`, within the limits of `config`. Once `ending` says that the node
     /// stops, each response asks its client to connect elsewhere. Layers of `routes` do not apply to `/mcp`.
+    /// With `tls`, connections by TCP must use TLS.
     #[must_use]
     pub fn new(
         (edge, routes): (Option<Arc<HttpService>>, Router),
         config: &ServiceConfig,
         ending: &Ending,
         rates: CurrentRates,
+        tls: Option<Arc<TlsAcceptor>>,
     ) -> Arc<HttpProtocol> {
         let limits = &config.http;
         let mut http = http1::Builder::new();
@@ -135,7 +144,21 @@ impl HttpProtocol {
             leaving: AcceptRate::new(config.drain.close_per_second),
             requests: Arc::default(),
             rates,
+            tls,
         })
+    }
+
+    /// Whether clients must use TLS.
+    pub(super) fn has_tls(&self) -> bool {
+        self.tls.is_some()
+    }
+
+    /// `stream` with TLS if that is on; see [`TlsAcceptor::accept`].
+    pub(super) fn secure(&self, stream: Stream, client: Option<ClientKey>, notice: &'static str) -> Stream {
+        match &self.tls {
+            Some(tls) => tls.accept(stream, client, notice),
+            None => stream,
+        }
     }
 
     /// The socket of an admitted connection, with the limits for its client at `address`.
@@ -187,6 +210,7 @@ impl HttpProtocol {
             let sender = ConnectionInfo {
                 client: Client::identify(remote.client(request.headers()).0),
                 connection: Some(connection.clone()),
+                key: None,
             };
             self.respond(request, sender, activity.begin(), &last)
         });
@@ -244,7 +268,7 @@ impl HttpProtocol {
         let (client, on_upgrade) = (sender.client.key(), request.extensions_mut().remove::<OnUpgrade>());
         let (may_park, is_last) = (may_park_stream(&request), says_close(request.headers()));
         let mut response = match self.edge.as_ref().filter(|_| request.uri().path() == "/mcp") {
-            Some(edge) => streamable::handle(edge, &sender, request.map(Body::new)).await,
+            Some(edge) => streamable::handle(edge, sender, request.map(Body::new)).await,
             None => {
                 sign(&mut request, sender);
                 self.routes.call(request).await?
@@ -317,6 +341,7 @@ impl Protocol for HttpProtocol {
         address: SocketAddr,
         connection: Admitted,
     ) -> impl Future<Output = ()> + Send {
+        let stream = self.secure(stream, Some(Client::identify(address.ip().to_canonical()).key()), USE_TLS);
         // On the heap, so that the futures that pass it on do not each have room for it.
         let socket = Box::new(self.socket(stream, connection, address.ip()));
         self.serve_socket(socket, address.ip()).map(drop)
@@ -325,12 +350,17 @@ impl Protocol for HttpProtocol {
     /// Responds to one request: as usual if it is about the node itself, so that probes and operators reach a
     /// full node, or if it ends the wait of a call. Otherwise with the refusal, or not at all if it is blocked.
     async fn refuse(self: Arc<Self>, stream: Stream, address: SocketAddr, refusal: Refusal) {
+        // A blocked address must not cost a handshake.
+        if refusal == Refusal::Blocked && self.has_tls() {
+            return;
+        }
+        let stream = self.secure(stream, None, USE_TLS);
         let (remote, has_asked) = (self.proxies.remote(address), AtomicBool::new(false));
         let is_whole = Arc::new(AtomicBool::new(false));
         let service = service_fn(|mut request: Request<Incoming>| {
             has_asked.store(true, Ordering::Relaxed);
             let client = Client::identify(remote.client(request.headers()).0);
-            sign(&mut request, ConnectionInfo { client, connection: None });
+            sign(&mut request, ConnectionInfo { client, connection: None, key: None });
             let (routes, is_whole) = (self.routes.clone(), is_whole.clone());
             Box::pin(async move {
                 let refused = || match refusal {

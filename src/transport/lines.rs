@@ -166,7 +166,7 @@ impl Link for Lines<'_> {
             }
             self.unsent.take_if(|unsent| !unsent.has_remaining());
         }
-        Poll::Ready(Ok(()))
+        self.socket.poll_sent(cx)
     }
 
     fn is_idle(&self) -> bool {

@@ -69,9 +69,11 @@ impl HttpService {
             Action::OpenStream(after) => pipeline.open_stream(&context, after.as_deref()).map(Reply::Events),
             Action::EndSession => pipeline.end_session(&context).map(|()| Reply::Nothing),
             Action::PostBesideSse => {
-                sse_pair::deliver(self, stream_id, client, body).await.map(|()| Reply::Nothing)
+                sse_pair::deliver(self, stream_id, &context.client, body).await.map(|()| Reply::Nothing)
             }
-            Action::FailBesideSse => sse_pair::tell(self, stream_id, body).await.map(|()| Reply::Nothing),
+            Action::FailBesideSse => {
+                sse_pair::tell(self, stream_id, &context.client, body).await.map(|()| Reply::Nothing)
+            }
         };
         let reply = match served {
             Ok(reply) => reply,

@@ -9,7 +9,7 @@ use futures_util::stream;
 use http::{HeaderMap, HeaderName, HeaderValue, StatusCode, header};
 
 use crate::mcp::refusal::Refusal;
-use crate::mcp::{RawObject, RpcError};
+use crate::mcp::{RawObject, RpcError, code};
 use crate::pipeline::{EncodedResponse, Rejected};
 
 /// The header that names a legacy session.
@@ -30,6 +30,14 @@ pub(super) fn json(outcome: EncodedResponse, jitter: u64) -> Response {
     if let Some(retry_after_s) = retry_after_s {
         response.headers_mut().insert(header::RETRY_AFTER, retry_after_s.into());
     }
+    // RFC 6750, section 3.
+    let challenge = match outcome.error_code.filter(|_| outcome.status == 401) {
+        Some(code::BAD_CREDENTIAL) => Some(r#"Bearer error="invalid_token""#),
+        other => other.map(|_| "Bearer"),
+    };
+    response
+        .headers_mut()
+        .extend(challenge.map(|text| (header::WWW_AUTHENTICATE, HeaderValue::from_static(text))));
     if is_unwelcome {
         close(&mut response);
     }

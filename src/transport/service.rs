@@ -1,5 +1,6 @@
 //! The service: the routes that clients reach, over one pipeline.
 
+use std::future::ready;
 use std::net::SocketAddr;
 use std::sync::Arc;
 
@@ -38,15 +39,20 @@ impl HttpService {
         })
     }
 
-    /// `/mcp`, also with a trailing slash, the paths of the other transports by HTTP, and a hint on unknown
-    /// paths. Other routes may be merged with these.
+    /// `/mcp` and each `/mcp/NAME`, also with a trailing slash, the paths of the other transports by HTTP below
+    /// them, and a hint on unknown paths. Other routes may be merged with these.
     pub fn routes(self: &Arc<Self>) -> Routes {
-        Routes::new()
-            .route("/mcp", any(handle))
-            .route("/mcp/", any(handle))
-            .route("/mcp/ws", get(open_websocket))
-            .route("/mcp/sse", get(open_sse))
-            .route(sse_pair::MESSAGES, post(post_beside_sse))
+        let at = |routes: Routes<_>, endpoint: &str| {
+            routes
+                .route(endpoint, any(handle))
+                .route(&format!("{endpoint}/"), any(handle))
+                .route(&format!("{endpoint}/ws"), get(open_websocket))
+                .route(&format!("{endpoint}/sse"), get(open_sse))
+                .route(&format!("{endpoint}{}", sse_pair::MESSAGES), post(post_beside_sse))
+        };
+        ["/mcp", "/mcp/{endpoint}"]
+            .into_iter()
+            .fold(Routes::new(), at)
             .fallback(no_such_path)
             .with_state(self.clone())
     }
@@ -71,7 +77,7 @@ async fn no_such_path() -> (StatusCode, &'static str) {
 type Service = State<Arc<HttpService>>;
 
 async fn handle(State(service): Service, sender: Extension<ConnectionInfo>, request: Request) -> Response {
-    streamable::handle(&service, &sender, request).await
+    streamable::handle(&service, sender.0, request).await
 }
 
 async fn open_websocket(
@@ -80,12 +86,13 @@ async fn open_websocket(
     request: Request,
 ) -> Response {
     let (head, _) = request.into_parts();
-    guard(&service, &sender, &head, async || Ok(websocket::accept(&service, &sender, &head.headers))).await
+    guard(&service, sender.0, &head, |sender| ready(Ok(websocket::accept(&service, sender, &head.headers))))
+        .await
 }
 
 async fn open_sse(State(service): Service, sender: Extension<ConnectionInfo>, request: Request) -> Response {
     let (head, _) = request.into_parts();
-    guard(&service, &sender, &head, async || Ok(sse_pair::open(&service, &sender))).await
+    guard(&service, sender.0, &head, |sender| ready(Ok(sse_pair::open(&service, &sender)))).await
 }
 
 async fn post_beside_sse(
@@ -94,5 +101,5 @@ async fn post_beside_sse(
     request: Request,
 ) -> Response {
     let (head, body) = request.into_parts();
-    guard(&service, &sender, &head, || sse_pair::post(&service, &sender, &head, body)).await
+    guard(&service, sender.0, &head, |sender| sse_pair::post(&service, sender, &head, body)).await
 }

@@ -10,9 +10,10 @@ use std::time::Duration;
 use axum::body::Body;
 use axum::response::Response;
 use bytes::Bytes;
-use futures_util::stream;
+use futures_util::{StreamExt as _, stream};
 use http::{HeaderMap, HeaderName, HeaderValue, header};
 
+use crate::access::Key;
 use crate::mcp::one_line;
 use crate::pipeline::{Events, StreamEvent};
 use crate::util::timer::Deadline;
@@ -46,6 +47,14 @@ pub(super) fn complete(messages: Vec<Bytes>) -> Response {
     let events =
         messages.into_iter().map(|message| Ok::<_, Infallible>(encode(&StreamEvent::plain(message))));
     with_headers(Body::from_stream(stream::iter(events)))
+}
+
+/// Lets `response` end with `key`, if it is an event stream.
+pub(super) fn until_ended(response: Response, key: Option<&Key>) -> Response {
+    match key.filter(|_| is_stream(response.headers())) {
+        Some(key) => response.map(|body| Body::from_stream(body.into_data_stream().take_until(key.ended()))),
+        None => response,
+    }
 }
 
 pub(super) fn with_headers(body: Body) -> Response {

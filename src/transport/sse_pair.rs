@@ -28,7 +28,7 @@ use super::conversation::{Conversation, Pause};
 use super::link::{Link, Received};
 use super::streamable::{check_content, is_leaving, stopping};
 use super::{HttpService, response, sse};
-use crate::auth::ClientKey;
+use crate::auth::{Client, Principal};
 use crate::mcp::refusal::Refusal;
 use crate::mcp::{RpcError, code};
 use crate::memory::Charge;
@@ -39,17 +39,31 @@ use crate::util::queue;
 use crate::util::queue::{QueueReceiver, QueueSender};
 use crate::util::timer::Deadline;
 
-/// Path for messages.
-pub(super) const MESSAGES: &str = "/mcp/messages";
+/// Path for messages, below that of the endpoint.
+pub(super) const MESSAGES: &str = "/messages";
 /// Messages of one client that wait until others are served.
 const WAITING_MAX: usize = 4;
 
 /// A message, and its charge while it waits.
 type Posted = (Received, Option<Charge>);
 
+/// The owner of a stream, and the queue for its messages.
+type Owned = (Principal, QueueSender<Posted>);
+
 /// The open event streams, by the id that their clients send.
 #[derive(Default)]
-pub(super) struct SseStreams(Mutex<HashMap<Arc<str>, QueueSender<Posted>>>);
+pub(super) struct SseStreams(Mutex<HashMap<Arc<str>, Owned>>);
+
+impl SseStreams {
+    /// The stream `id` of `client`. That of another principal appears not to exist.
+    fn find(&self, id: &str, client: &Client) -> Result<QueueSender<Posted>, RpcError> {
+        let all = self.0.lock();
+        all.get(id)
+            .filter(|(owner, _)| *owner == client.principal)
+            .map(|(_, stream)| stream.clone())
+            .ok_or_else(gone)
+    }
+}
 
 /// One event stream.
 struct SseStream {
@@ -61,7 +75,8 @@ struct SseStream {
     /// Tells the conversation that the connection is to close; `None` once it has.
     leave: Option<oneshot::Sender<()>>,
     _conversation: AbortOnDropHandle<()>,
-    is_new: bool,
+    /// The first event, until it is sent.
+    endpoint: Option<Bytes>,
     _counted: NewTransport,
 }
 
@@ -86,7 +101,9 @@ pub(super) fn open(service: &Arc<HttpService>, info: &ConnectionInfo) -> Respons
     let Some(connection) = &info.connection else { return stopping(service) };
     let id = service.pipeline.sessions().ids().mint();
     let (sender, posted) = queue::bounded(WAITING_MAX);
-    service.sse_streams.0.lock().insert(id.clone(), sender);
+    service.sse_streams.0.lock().insert(id.clone(), (info.client.principal.clone(), sender));
+    let below = info.client.principal.endpoint().map(|name| format!("/{name}")).unwrap_or_default();
+    let endpoint = Some(format!("event: endpoint\ndata: /mcp{below}{MESSAGES}?sessionId={id}\n\n").into());
     let ((sent, messages), (leave, leaves)) = (queue::bounded(1), oneshot::channel());
     let conversation = Conversation::new(service, Transport::Sse, info.client.clone(), connection.clone());
     let queues = Queues { posted, first: None, messages: sent, sending: None };
@@ -98,7 +115,7 @@ pub(super) fn open(service: &Arc<HttpService>, info: &ConnectionInfo) -> Respons
         messages,
         leave: Some(leave),
         _conversation: AbortOnDropHandle::new(task),
-        is_new: true,
+        endpoint,
         _counted: service.pipeline.recorder().turned_to("sse"),
     };
     let chunks =
@@ -138,16 +155,17 @@ async fn converse(
 /// 404 if this event stream is not open, and the errors of [`body::message`].
 pub(super) async fn post(
     service: &Arc<HttpService>,
-    sender: &ConnectionInfo,
+    sender: ConnectionInfo,
     parts: &Parts,
     body: Body,
 ) -> Result<Response, Rejected> {
+    let sender = &sender;
     check_content(&parts.headers)?;
     let query = parts.uri.query().unwrap_or_default();
     let id = query.split('&').find_map(|pair| pair.strip_prefix("sessionId=")).unwrap_or_default();
     let home = service.pipeline.home_of_session(id);
-    if home.is_none() && !service.sse_streams.0.lock().contains_key(id) {
-        return Err(gone().into());
+    if home.is_none() {
+        service.sse_streams.find(id, &sender.client)?;
     }
     // A copy: the message outlives this request, whose buffer may be far larger.
     let message = Bytes::copy_from_slice(&body::message(service, sender, &parts.headers, body).await?);
@@ -170,7 +188,7 @@ pub(super) async fn post(
     } else if is_leaving(service, sender) && !Pipeline::is_awaited(&message) {
         return Ok(stopping(service));
     } else {
-        deliver(service, id, client, message).await?;
+        deliver(service, id, &sender.client, message).await?;
     }
     Ok(response::empty(StatusCode::ACCEPTED))
 }
@@ -182,13 +200,13 @@ pub(super) async fn post(
 pub(super) async fn deliver(
     service: &HttpService,
     id: &str,
-    client: ClientKey,
+    client: &Client,
     message: Bytes,
 ) -> Result<(), Rejected> {
-    let stream = service.sse_streams.0.lock().get(id).cloned().ok_or_else(gone)?;
+    let stream = service.sse_streams.find(id, client)?;
     // While the client has its share, the pipeline decides: a response to a server request must pass.
     let budget = &service.pipeline.memory().requests;
-    let charge = budget.reserve(client, message.len());
+    let charge = budget.reserve(client.key(), message.len());
     let message = Received::Message(message);
     let is_sent = match charge {
         Some(_) => stream.send((message, charge)).await,
@@ -202,8 +220,13 @@ pub(super) async fn deliver(
 ///
 /// # Errors
 /// 404 if this event stream is not open.
-pub(super) async fn tell(service: &HttpService, id: &str, error: Bytes) -> Result<(), Rejected> {
-    let stream = service.sse_streams.0.lock().get(id).cloned().ok_or_else(gone)?;
+pub(super) async fn tell(
+    service: &HttpService,
+    id: &str,
+    client: &Client,
+    error: Bytes,
+) -> Result<(), Rejected> {
+    let stream = service.sse_streams.find(id, client)?;
     Ok(stream.send((Received::Error(error), None)).await.then_some(()).ok_or_else(gone)?)
 }
 
@@ -214,8 +237,8 @@ fn gone() -> RpcError {
 impl SseStream {
     /// The next event; `None` at the end.
     async fn next(&mut self) -> Option<Bytes> {
-        if std::mem::take(&mut self.is_new) {
-            return Some(format!("event: endpoint\ndata: {MESSAGES}?sessionId={}\n\n", self.id).into());
+        if let Some(first) = self.endpoint.take() {
+            return Some(first);
         }
         let keepalive = Duration::from_millis(self.service.config.http.sse_keepalive_ms);
         let leaves = async {

@@ -8,6 +8,7 @@ use std::sync::Arc;
 use axum::body::Body;
 use axum::response::Response;
 use bytes::Bytes;
+use futures_util::future::OptionFuture;
 use http::request::Parts;
 use http::{HeaderMap, HeaderValue, Request, StatusCode, header};
 use smol_str::SmolStr;
@@ -17,6 +18,7 @@ use super::connection_info::ConnectionInfo;
 use super::response::{self, SESSION_ID};
 use super::response_form::{self, ResponseForm};
 use super::{HttpService, sse, sse_pair};
+use crate::access::{Authenticated, Key, Roles};
 use crate::auth::host_check::OriginError;
 use crate::mcp::refusal::Refusal;
 use crate::mcp::{Era, RpcError};
@@ -30,39 +32,54 @@ const EXPOSED: &str = "Mcp-Session-Id, Mcp-Protocol-Version, Retry-After, WWW-Au
 /// Serves one HTTP request.
 pub(super) async fn handle(
     service: &Arc<HttpService>,
-    sender: &ConnectionInfo,
+    sender: ConnectionInfo,
     request: Request<Body>,
 ) -> Response {
     let (parts, body) = request.into_parts();
-    let serve = || async {
+    let parts = &parts;
+    let serve = |sender| async move {
         match parts.method {
-            http::Method::OPTIONS => Ok(preflight(&parts.headers)),
-            http::Method::POST => post(service, sender, &parts, body).await,
-            http::Method::GET => get(service, sender, &parts).await,
-            http::Method::DELETE => delete(service, sender, &parts).await,
+            http::Method::POST => post(service, &sender, parts, body).await,
+            http::Method::GET => get(service, &sender, parts).await,
+            http::Method::DELETE => delete(service, &sender, parts).await,
             _ => Ok(not_allowed(METHODS)),
         }
     };
-    guard(service, sender, &parts, serve).await
+    guard(service, sender, parts, serve).await
 }
 
-/// Lets `serve` answer a request if its host and origin are allowed and the node is not stopping.
+/// Lets `serve` answer a request if its host, origin and credential are allowed and the node is not stopping.
+/// `serve` gets the sender as it has authenticated. The request and its event stream end with the key.
 pub(super) async fn guard<F: Future<Output = Result<Response, Rejected>>>(
     service: &HttpService,
-    sender: &ConnectionInfo,
+    mut sender: ConnectionInfo,
     parts: &Parts,
-    serve: impl FnOnce() -> F,
+    serve: impl FnOnce(ConnectionInfo) -> F,
 ) -> Response {
     let origin = match service.host_check.check(&parts.uri, &parts.headers) {
         Ok(origin) => origin,
         Err(foreign) => return refuse_origin(service, &foreign),
     };
     let is_new = matches!(parts.method, http::Method::POST | http::Method::GET);
-    let responded =
-        match is_new && is_leaving(service, sender) && !may_continue(parts) && !is_foreign(service, parts) {
-            true => Ok(stopping(service)),
-            false => serve().await,
-        };
+    let responded = if parts.method == http::Method::OPTIONS {
+        // Browsers send it without a credential.
+        Ok(preflight(&parts.headers))
+    } else if is_new && is_leaving(service, &sender) && !may_continue(parts) && !is_foreign(service, parts) {
+        Ok(stopping(service))
+    } else {
+        match authenticate(service, parts) {
+            Ok(Authenticated { principal, key }) => {
+                (sender.client.principal, sender.key) = (principal, key);
+                let ended = OptionFuture::from(sender.key.as_deref().map(Key::ended));
+                tokio::select! {
+                    biased;
+                    Some(()) = ended => Err(Key::refusal().into()),
+                    served = serve(sender.clone()) => served.map(|response| sse::until_ended(response, sender.key.as_deref())),
+                }
+            }
+            Err(error) => Err(error.into()),
+        }
+    };
     let mut response = match responded {
         Ok(response) => response,
         Err(refused) => {
@@ -77,6 +94,15 @@ pub(super) async fn guard<F: Future<Output = Result<Response, Rejected>>>(
         headers.insert(header::ACCESS_CONTROL_EXPOSE_HEADERS, HeaderValue::from_static(EXPOSED));
     }
     response
+}
+
+/// The sender of a request, by its header `Authorization` and its path.
+fn authenticate(service: &HttpService, parts: &Parts) -> Result<Authenticated, RpcError> {
+    let mut all = parts.headers.get_all(header::AUTHORIZATION).iter();
+    // Two of them, or one that is no text, count as a wrong credential.
+    let authorization =
+        all.next().map(|first| first.to_str().ok().filter(|_| all.next().is_none()).unwrap_or_default());
+    service.pipeline.authenticate(authorization, Roles::endpoint_in(parts.uri.path()))
 }
 
 /// Whether the node stops and the connection of this request has to go. The drain tells one connection after
@@ -102,7 +128,7 @@ fn is_foreign(service: &HttpService, parts: &Parts) -> bool {
 /// Whether a request brings a message to a session.
 pub(super) fn is_in_session(parts: &Parts) -> bool {
     let is_posted = parts.method == http::Method::POST && parts.uri.path().starts_with("/mcp");
-    is_posted && (parts.headers.contains_key(SESSION_ID) || parts.uri.path() == sse_pair::MESSAGES)
+    is_posted && (parts.headers.contains_key(SESSION_ID) || parts.uri.path().ends_with(sse_pair::MESSAGES))
 }
 
 async fn post(

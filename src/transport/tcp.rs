@@ -1,7 +1,7 @@
 //! MCP over plain TCP: one JSON message per line.
 //!
 //! A web page can send a request to any local port. So a connection that does not begin with a JSON object is
-//! closed before any of its lines is served.
+//! closed before any of its lines is served. With TLS, the header of a proxy comes before the handshake.
 
 use std::io;
 use std::net::SocketAddr;
@@ -21,6 +21,12 @@ use crate::mcp::refusal::Refusal;
 use crate::net::{Admitted, PARTING_TIME, Protocol, Socket, Stream, part};
 use crate::pipeline::Rejected;
 use crate::pipeline::Transport;
+
+/// Response to plain text on a port with TLS.
+const USE_TLS: &str = concat!(
+    r#"{"jsonrpc":"2.0","error":{"code":-32600,"message":"This port uses TLS: connect with TLS."}}"#,
+    "\n"
+);
 
 /// Serves lines.
 pub struct LineProtocol {
@@ -58,7 +64,7 @@ impl LineClient {
                 let new =
                     || Conversation::new(service, Transport::Tcp, self.sender.clone(), connection.clone());
                 let mut conversation = open.take().unwrap_or_else(new);
-                let mut lines = Lines::new(service, &mut self.socket, self.sender.key(), &mut has_begun);
+                let mut lines = Lines::new(service, &mut self.socket, conversation.client(), &mut has_begun);
                 let pause = conversation.serve(&mut lines, leaves.as_mut(), closing).await?;
                 open = conversation.is_needed().then_some(conversation);
                 io::Result::Ok(pause)
@@ -91,6 +97,9 @@ impl Protocol for LineProtocol {
                 }
                 client.socket.set_client(client.sender.key());
             }
+            client.socket = client
+                .socket
+                .wrapped(|stream| client.protocol.http.secure(stream, Some(client.sender.key()), USE_TLS));
             match client.serve().await {
                 Ok(()) => Box::pin(part(&mut client.socket)).await,
                 Err(error) => tracing::debug!(%error, address = %client.sender.address, "a connection ended"),
@@ -102,6 +111,13 @@ impl Protocol for LineProtocol {
         if refusal == Refusal::Blocked {
             return;
         }
+        if self.http.has_tls() && self.http.trusts(remote.ip().to_canonical()) {
+            let header = timeout(PARTING_TIME, proxy_header::client(&mut stream)).await;
+            if !matches!(header, Ok(Ok(_))) {
+                return;
+            }
+        }
+        let mut stream = self.http.secure(stream, None, USE_TLS);
         let retry_after_ms = 1_000 * refusal.retry_after_s(remote.port().into());
         let error = RpcError::from(refusal).with_data(&serde_json::json!({ "retryAfterMs": retry_after_ms }));
         let line = [&Rejected::from(error).outcome().body, b"\n".as_slice()].concat();

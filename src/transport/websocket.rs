@@ -25,6 +25,7 @@ use super::link::{Link, Received};
 use super::partial::{Abandoned, Partial};
 use super::websocket_meter::Meter;
 use super::{HttpService, response};
+use crate::access::Key;
 use crate::auth::Client;
 use crate::mcp::RpcError;
 use crate::net::{Socket, Stream, part};
@@ -46,10 +47,10 @@ const PARTING_TIME: Duration = Duration::from_secs(1);
 /// Mark in the extensions of a response: the connection goes on as a WebSocket of this service, for the
 /// client.
 #[derive(Clone)]
-pub(super) struct BecomesWebSocket(Arc<HttpService>, Client);
+pub(super) struct BecomesWebSocket(Arc<HttpService>, Client, Option<Arc<Key>>);
 
 /// Responds to the request to change to a WebSocket; another request gets status 426.
-pub(super) fn accept(service: &Arc<HttpService>, sender: &ConnectionInfo, headers: &HeaderMap) -> Response {
+pub(super) fn accept(service: &Arc<HttpService>, sender: ConnectionInfo, headers: &HeaderMap) -> Response {
     let has = |name, token| response::has_token(headers, name, token);
     let key = headers.get(header::SEC_WEBSOCKET_KEY).filter(|_| {
         has(header::UPGRADE, "websocket")
@@ -72,7 +73,7 @@ pub(super) fn accept(service: &Arc<HttpService>, sender: &ConnectionInfo, header
     if has(header::SEC_WEBSOCKET_PROTOCOL, SUBPROTOCOL) {
         response.headers_mut().insert(header::SEC_WEBSOCKET_PROTOCOL, HeaderValue::from_static(SUBPROTOCOL));
     }
-    response.extensions_mut().insert(BecomesWebSocket(service.clone(), sender.client.clone()));
+    response.extensions_mut().insert(BecomesWebSocket(service.clone(), sender.client, sender.key));
     response
 }
 
@@ -85,13 +86,14 @@ fn upgrade() -> HeaderMap {
 pub(super) struct WebSocket {
     service: Arc<HttpService>,
     client: Client,
+    key: Option<Arc<Key>>,
 }
 
 impl WebSocket {
     /// Serves a client whose request was answered with `becomes`.
     pub(super) fn new(becomes: BecomesWebSocket) -> WebSocket {
-        let BecomesWebSocket(service, client) = becomes;
-        WebSocket { service, client }
+        let BecomesWebSocket(service, client, key) = becomes;
+        WebSocket { service, client, key }
     }
 
     /// Serves the client until one of both ends the connection.
@@ -121,6 +123,7 @@ impl WebSocket {
                         self.client.clone(),
                         connection.clone(),
                     )
+                    .until_ended(self.key.as_deref())
                 };
                 let mut conversation = client.take().unwrap_or_else(new);
                 let code = match conversation.serve(&mut frames, leaves.as_mut(), closing).await {
@@ -200,7 +203,7 @@ impl<'a> Frames<'a> {
         socket: &'a mut Socket<Stream>,
         silence: &'a mut Silence,
     ) -> Frames<'a> {
-        let WebSocket { service, client } = websocket;
+        let WebSocket { service, client, .. } = websocket;
         let http = &service.config.http;
         let config = WebSocketConfig::default()
             .read_buffer_size(READ_BYTES)

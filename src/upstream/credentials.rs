@@ -5,9 +5,13 @@
 
 use std::borrow::Cow;
 use std::collections::BTreeMap;
+use std::path::PathBuf;
+use std::sync::Arc;
 
 use http::{HeaderMap, HeaderName, HeaderValue};
 use parking_lot::RwLock;
+
+use super::secrets::Secrets;
 
 /// Replaces each `${NAME}` by a variable of the node, and each `${file:PATH}` by the content of that file
 /// without line ends at its end.
@@ -32,6 +36,16 @@ pub(super) fn resolve(text: &str) -> Result<String, String> {
     Ok(out + rest)
 }
 
+/// The text between the braces of each `${...}` in `text`.
+pub(super) fn references(text: &str) -> impl Iterator<Item = &str> {
+    text.split("${").skip(1).filter_map(|after| Some(after.split_once('}')?.0))
+}
+
+/// The path of each `${file:PATH}` in `text`.
+pub(super) fn named_files(text: &str) -> impl Iterator<Item = PathBuf> {
+    references(text).filter_map(|name| name.strip_prefix("file:")).map(PathBuf::from)
+}
+
 /// The values of `written` now; `None` for one that cannot be read.
 pub(super) fn values(written: &BTreeMap<String, String>) -> Vec<Option<String>> {
     written.values().map(|text| resolve(text).ok()).collect()
@@ -41,13 +55,15 @@ pub(super) fn values(written: &BTreeMap<String, String>) -> Vec<Option<String>> 
 pub(super) struct OwnHeaders {
     written: BTreeMap<String, String>,
     now: RwLock<HeaderMap>,
+    /// They include each value that was sent.
+    pub(super) secrets: Arc<Secrets>,
 }
 
 impl OwnHeaders {
     /// `written` was checked with [`headers`] at the start of the node.
-    pub(super) fn new(written: BTreeMap<String, String>) -> OwnHeaders {
+    pub(super) fn new(written: BTreeMap<String, String>, secrets: Arc<Secrets>) -> OwnHeaders {
         let now = headers(&written).unwrap_or_default();
-        OwnHeaders { written, now: RwLock::new(now) }
+        OwnHeaders { written, now: RwLock::new(now), secrets }
     }
 
     /// `headers` of the protocol, and those of the operator that are not among them. A header that is made
@@ -71,6 +87,7 @@ impl OwnHeaders {
     /// Reads files and variables again. True if a value has changed.
     pub(super) fn renew(&self) -> bool {
         let Ok(next) = headers(&self.written) else { return false };
+        self.secrets.refresh();
         let mut now = self.now.write();
         std::mem::replace(&mut *now, next) != *now
     }
@@ -115,7 +132,7 @@ mod tests {
         std::fs::write(&path, "one\n").unwrap();
         let written =
             BTreeMap::from([("Authorization".to_owned(), format!("Bearer ${{file:{}}}", path.display()))]);
-        let headers = OwnHeaders::new(written);
+        let headers = OwnHeaders::new(written, Arc::new(Secrets::new(&crate::config::Upstream::new("up"))));
         assert!(!headers.renew(), "it is the same");
         std::fs::write(&path, "two\n").unwrap();
         assert!(headers.renew());

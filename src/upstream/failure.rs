@@ -1,7 +1,7 @@
 //! Failures of an upstream, by kind: no decision depends on the text of a message.
 //!
 //! The text of a failure may reach any client, so it never contains a command's arguments, its environment,
-//! headers, or its output on stderr.
+//! headers, its output on stderr, or the body of a response that refuses the credentials.
 
 use std::ffi::OsString;
 use std::fmt;
@@ -21,7 +21,7 @@ use crate::mcp::{Disconnected, RpcError};
 #[derive(Clone, Debug)]
 pub(super) struct HttpRefusal {
     pub(super) status: StatusCode,
-    /// Head of the body.
+    /// Head of the body, without secrets.
     pub(super) body: Bytes,
     /// Time after which the upstream wants to be asked again, in milliseconds.
     pub(super) retry_after_ms: Option<u64>,
@@ -30,13 +30,26 @@ pub(super) struct HttpRefusal {
 /// Longest part of an upstream's own text in an error, in characters.
 const REFUSAL_CHARS_MAX: usize = 300;
 
+impl HttpRefusal {
+    /// Whether the node's credentials were refused. The body is for operators only then.
+    pub(super) fn is_about_credentials(&self) -> bool {
+        matches!(self.status.as_u16(), 401 | 403 | 407)
+    }
+
+    /// The start of the body on one line, after a colon; empty without a body.
+    fn quoted(&self) -> String {
+        let text = String::from_utf8_lossy(&self.body);
+        let text: String = text.split_whitespace().collect::<Vec<_>>().join(" ");
+        let colon = if text.is_empty() { "" } else { ": " };
+        colon.chars().chain(text.chars().take(REFUSAL_CHARS_MAX)).collect()
+    }
+}
+
 impl fmt::Display for HttpRefusal {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "HTTP {}", self.status)?;
-        let text = String::from_utf8_lossy(&self.body);
-        let text: String = text.split_whitespace().collect::<Vec<_>>().join(" ");
-        if !text.is_empty() {
-            write!(f, ": {}", text.chars().take(REFUSAL_CHARS_MAX).collect::<String>())?;
+        if !self.is_about_credentials() {
+            f.write_str(&self.quoted())?;
         }
         match self.retry_after_ms {
             Some(ms) => write!(f, "; try again in {} s", ms.div_ceil(1000)),
@@ -163,12 +176,14 @@ impl Failure {
         Meaning { is_before_work, is_end, is_outage, is_response }
     }
 
-    /// The text for the log, with the last lines of the program's stderr, which clients must not read.
+    /// The text for the log, with what clients must not read: stderr, or why credentials were refused.
     pub(super) fn for_log(&self) -> String {
         match self {
             Failure::Exited { stderr, .. } if !stderr.is_empty() => format!("{self}; stderr: {stderr}"),
-            Failure::Status(refusal) if matches!(refusal.status.as_u16(), 401 | 403) => {
-                format!("{self}: check the token in upstream.headers")
+            Failure::Status(refusal) if refusal.is_about_credentials() => {
+                let is_of_proxy = refusal.status == StatusCode::PROXY_AUTHENTICATION_REQUIRED;
+                let what = if is_of_proxy { "password of the proxy" } else { "token in upstream.headers" };
+                format!("{self}{}: check the {what}", refusal.quoted())
             }
             _ => self.to_string(),
         }

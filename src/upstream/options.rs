@@ -2,6 +2,7 @@
 //!
 //! There is no `Debug`, because arguments, environment and headers contain secrets.
 
+use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -49,6 +50,8 @@ pub struct UpstreamOptions {
     pub budget: SharedBudget,
     /// Metrics of the node.
     pub metrics: Arc<Registry>,
+    /// Absolute paths that no confined program of the node may read or change.
+    pub protected: Vec<PathBuf>,
 }
 
 impl UpstreamOptions {
@@ -68,6 +71,7 @@ impl UpstreamOptions {
             late_calls_max: 3,
             budget: SharedBudget::default(),
             metrics: Arc::default(),
+            protected: Vec::new(),
         }
     }
 

@@ -17,6 +17,7 @@ use super::pool::subscriptions::URIS_MAX;
 use super::supervisor::supervise;
 use super::upstream_state::UpstreamState;
 use crate::api::{Tool, Upstream};
+use crate::auth::Principal;
 use crate::mcp::refusal::Refusal;
 use crate::mcp::{
     Caller, Catalog, Era, Event, ListKind, LogLevel, Method, Names, Notification, Provider, RawJson,
@@ -127,16 +128,15 @@ impl UpstreamProvider {
             _ => {}
         }
         if let (Some(sessions), None) = (&self.sessions, &caller.session)
-            && connections.connector.starts_process()
+            && (connections.connector.starts_process() || !caller.principal.is_anonymous())
         {
             if !catalogs.is_known() {
                 connections.ready(caller.era(), method).await?;
             }
             if !catalogs.may_support(caller.era()) {
                 connections.state.spend(method)?;
-                let suspended = &connections.suspended;
                 let called =
-                    Box::pin(call_in_own_session(sessions, suspended, request, caller, responder, permit));
+                    Box::pin(call_in_own_session(sessions, connections, request, caller, responder, permit));
                 return called.await.map_err(|failure| connections.state.error_of(method, failure));
             }
         }
@@ -287,6 +287,10 @@ impl Provider for UpstreamProvider {
         if let Some(own) = progress_tokens::upstream_token(self.name(), notification) {
             sessions.notify(session.key(), &own);
         }
+    }
+
+    fn retain_principals(&self, exists: &dyn Fn(&Principal) -> bool) {
+        self.connections.suspended.retain(exists);
     }
 
     fn session_ended(&self, session_key: &str) {

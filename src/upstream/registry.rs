@@ -30,8 +30,8 @@ const STOP_STEPS_MAX: u64 = 5;
 /// Things of the node that upstreams need.
 #[derive(Clone, Debug)]
 pub struct UpstreamDeps {
-    /// Program (and arguments) to which `upstream-exec PARENT -- command` is appended to start a child that
-    /// dies with the node; `None` starts commands directly.
+    /// Program (and arguments) to which `upstream-exec PARENT -- command` is appended to start a confined
+    /// child that dies with the node; `None` starts commands directly.
     pub launcher: Option<Vec<OsString>>,
     /// Names of calls that wait for their clients.
     pub states: RequestStates,
@@ -105,6 +105,7 @@ impl Upstreams {
             }
         };
         let prepared = options.iter().map(prepare).collect::<Result<Vec<_>, _>>()?;
+        options.iter().for_each(|one| self.spawner.protect(&one.protected));
         let start = |(one, next): (&UpstreamOptions, Next<'_>)| match next {
             Next::New(connections) => UpstreamProvider::start(connections),
             Next::Same(same) => {

@@ -20,6 +20,7 @@ use super::failure::{Failure, HttpRefusal};
 use super::health::{HealthCell, HealthSnapshot, UpstreamCounters};
 use super::options::UpstreamOptions;
 use super::permits::{NoPermit, RequestPermit, RequestPermits};
+use super::secrets::Secrets;
 use super::session_slots::SessionSlots;
 use crate::api::{HealthState, Upstream};
 use crate::mcp::refusal::Refusal;
@@ -45,6 +46,8 @@ pub(super) struct UpstreamState {
     pub(super) visibility: Visibility,
     /// Headers of the operator, for a URL.
     pub(super) headers: Arc<OwnHeaders>,
+    /// They are removed from its texts.
+    pub(super) secrets: Arc<Secrets>,
     /// Values of the environment of a program, as they were at first.
     environment: Vec<Option<String>>,
     pub(super) counts: UpstreamCounters,
@@ -69,10 +72,12 @@ impl UpstreamState {
     pub(super) fn new(options: UpstreamOptions) -> UpstreamState {
         let gateway = &options.gateway;
         let permits = RequestPermits::new(gateway.queue_requests_max as usize, gateway.client_percent_max);
+        let secrets = Arc::new(Secrets::new(&options.upstream));
         UpstreamState {
             catalogs: CatalogStore::default(),
             visibility: Visibility::new(&options.upstream),
-            headers: Arc::new(OwnHeaders::new(options.upstream.headers.clone())),
+            headers: Arc::new(OwnHeaders::new(options.upstream.headers.clone(), secrets.clone())),
+            secrets,
             environment: values(&options.upstream.env),
             counts: UpstreamCounters::of(&options.metrics, &options.upstream.name),
             options,
@@ -187,6 +192,7 @@ impl UpstreamState {
     /// The error of a request that this upstream could not serve.
     pub(super) fn error(&self, method: &str, reason: &str) -> RpcError {
         self.counts.failures.add(1);
+        let reason = self.secrets.redact(reason);
         RpcError::internal(format!("upstream {:?}: {method}: {reason}", self.name()))
     }
 
@@ -197,6 +203,9 @@ impl UpstreamState {
     pub(super) fn error_of(&self, method: &str, failure: Failure) -> RpcError {
         if let Failure::Refused(error) = failure {
             return error;
+        }
+        if matches!(&failure, Failure::Status(refusal) if refusal.is_about_credentials()) {
+            self.warn_once("an upstream refuses the credentials", &failure.for_log());
         }
         let mut data = self.outcome(!failure.meaning().is_before_work);
         if let Failure::Status(HttpRefusal { retry_after_ms: Some(ms), .. }) = &failure {
@@ -275,7 +284,7 @@ impl UpstreamState {
     /// Counts invalid messages; only the first one is logged.
     pub(super) fn invalid(&self, reason: &str) {
         if self.counts.invalid.add(1) == 0 {
-            let name = self.name();
+            let (name, reason) = (self.name(), &*self.secrets.redact(reason));
             tracing::warn!(
                 upstream = name,
                 reason,
@@ -286,9 +295,14 @@ impl UpstreamState {
 
     /// Logs each way in which it breaks the protocol once.
     pub(super) fn note_once(&self, note: &str) {
+        self.warn_once("an upstream breaks the protocol", note);
+    }
+
+    fn warn_once(&self, message: &str, note: &str) {
+        let note = &*self.secrets.redact(note);
         let mut notes = self.notes.lock();
         if notes.len() < NOTES_MAX && notes.insert(note.to_owned()) {
-            tracing::warn!(upstream = self.name(), note, "an upstream breaks the protocol");
+            tracing::warn!(upstream = self.name(), note, "{message}");
         }
     }
 

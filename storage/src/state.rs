@@ -74,10 +74,15 @@ pub(crate) fn replace(engine: &Engine, all: &[StatePair]) -> Result<u64, Storage
         }
         Ok(state.apply_batch(batch)?)
     })?;
+    mark(engine)
+}
+
+/// Returns the number to make durable, so that the state is as it is now or newer after a crash.
+pub(crate) fn mark(engine: &Engine) -> Result<u64, StorageError> {
     let _order = engine.edges();
     let seq = engine.next_seq();
     let mark = record::seal(Space::Meta, MARK_KEY.as_bytes(), seq, b"state");
-    engine.run("mark the replaced state", |trees| {
+    engine.run("mark the state", |trees| {
         trees.tree(Space::Meta).insert(MARK_KEY, mark)?;
         Ok(seq)
     })

@@ -192,6 +192,14 @@ impl Store {
         state::apply(&self.0.engine, &writes)
     }
 
+    /// Calls `done` when the state, as it is now, is durable.
+    ///
+    /// # Errors
+    /// As [`Store::append`].
+    pub fn sync_state(&self, done: Done) -> Result<(), StorageError> {
+        self.commit(state::mark(&self.0.engine)?, done)
+    }
+
     /// All keys and values of the state, in key order.
     ///
     /// # Errors

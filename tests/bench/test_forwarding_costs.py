@@ -1,12 +1,16 @@
 """What it costs if a client is connected to another node (the entry) than that of its session (the home)."""
 
+import json
 import statistics
+import subprocess
 import time
 from pathlib import Path
 
 import pytest
-from node import wait_for
+from node import RUN_TIMEOUT, wait_for
 from test_forwarding import ENTRY, HOME, STREAMS, Sessions, marks, open_streams, write_config
+from test_load import LOAD
+from test_load_balancer import Nginx
 
 PAIRS, AT_ONCE, ROUNDS = 5, 20, 250
 NON_READERS, UNREAD_BYTES, TIMED_CALLS = 20, 2_000_000, 2_000
@@ -53,6 +57,31 @@ def test_cpu_time_of_a_forwarded_call(tool, start, measured, expect):
         both = [sessions.open(AT_ONCE, entry) for entry in (HOME, ENTRY)]
         pairs = [[cpu_us_per_call(clients) for clients in both] for _ in range(PAIRS)]
     at_home, forwarded = map(statistics.median, zip(*pairs))
+    ratio = f"{forwarded:.0f} µs to {at_home:.0f} µs at the home"
+    measured[ratio] = forwarded / at_home
+    expect.at_most(ratio, 2.2)
+
+
+class SessionsAt(Nginx):
+    """Opens all sessions at the home, and sends their requests to `entry`."""
+
+    def __init__(self, cluster, entry):
+        super().__init__(cluster)
+        self.entry = entry
+
+    def configuration(self):
+        to = lambda name, node: f"upstream {name} {{ server 127.0.0.1:{self.cluster.base + node - 1}; keepalive 256; keepalive_requests 1000000; }}"
+        chosen = f'{to("home", HOME)} {to("entry", self.entry)} map $http_mcp_session_id $to {{ "" home; default entry; }}'
+        return super().configuration().replace("\n    server {", f"\n{chosen} server {{ keepalive_requests 1000000;").replace("//erlmcp;", "//$to;")
+
+
+def test_cpu_time_of_a_forwarded_call_under_full_load(start, measured, expect):
+    cluster, pids = start()
+    words = ["--json", "--closed", "--connections", "64", "--duration", "2", "--era", "2025-11-25", "--call", "fake__echo", "--arguments", '{"text":"x"}']
+    words += [word for pid in pids for word in ("--pid", str(pid))]
+    cpu_us = lambda nginx: json.loads(subprocess.check_output([LOAD, "run", nginx.url, *words], timeout=RUN_TIMEOUT))["server_cpu_us_per_request"]
+    with SessionsAt(cluster, HOME).started() as home, SessionsAt(cluster, ENTRY).started() as entry:
+        at_home, forwarded = map(statistics.median, zip(*((cpu_us(home), cpu_us(entry)) for _ in range(3))))
     ratio = f"{forwarded:.0f} µs to {at_home:.0f} µs at the home"
     measured[ratio] = forwarded / at_home
     expect.at_most(ratio, 2.2)

@@ -266,7 +266,10 @@ class Cluster:
         """The process that listens on the node's HTTP port, asked from outside."""
         port = self.base + node - 1
         lines = subprocess.run(["ss", "-ltnpH", f"sport = :{port}"], capture_output=True, text=True).stdout
-        assert "pid=" in lines, f"nobody listens on {port}: {lines!r}"
+        assert lines, f"nobody listens on {port}"
+        if "pid=" not in lines:
+            # Only root sees the sockets of a node that has started a program.
+            return int((self.directory / "logs" / f"node{node}.pid").read_text().split()[0])
         return int(lines.split("pid=")[1].split(",")[0])
 
     def kill(self, node):

@@ -115,7 +115,9 @@ class Wire:
 class Client:
     """What all transports share. Each has `pieces`, which frames a message, and `receive`, which waits for the next one."""
 
-    def __init__(self, port, version, address, timeout):
+    def __init__(self, port, version, address, timeout, key=None, endpoint=None):
+        self.key, self.endpoint, self.root = key, endpoint, f"/mcp/{endpoint}" if endpoint else "/mcp"
+        self.credential = {"Authorization": f"Bearer {key}"} if key else {}
         self.port, self.version, self.address, self.timeout = port, version, address, timeout
         self.is_modern, self.ids, self.wires = version == MODERN, itertools.count(1), []
         self.open()
@@ -226,9 +228,14 @@ class Client:
 class Tcp(Client):
     def open(self):
         self.output = self.connect(TCP_OFFSET)
+        self.first = {"erlmcp/authorization": f"Bearer {self.key}"} if self.key else {}
+        self.first |= {"erlmcp/endpoint": self.endpoint} if self.endpoint else {}
 
     def pieces(self, message, size=None):
         """(the connection, what to write to it): the message in pieces of `size` bytes."""
+        if first := self.first:
+            self.first, params = {}, message.get("params", {})
+            message = message | {"params": params | {"_meta": params.get("_meta", {}) | first}}
         return self.output, cut(encode(message) + b"\n", size)
 
     def receive(self):
@@ -241,7 +248,7 @@ class WebSocket(Client):
     def open(self):
         self.output = self.connect()
         fields = {"Connection": "Upgrade", "Upgrade": "websocket", "Sec-WebSocket-Version": 13, "Sec-WebSocket-Key": "dGhlIHNhbXBsZSBub25jZQ=="}
-        self.output.write(head("GET", "/mcp/ws", fields))
+        self.output.write(head("GET", f"{self.root}/ws", fields | self.credential))
         if (status := self.output.response()[0]) != 101:
             raise Ended(status)
 
@@ -292,7 +299,7 @@ class Posting(Client):
 class Sse(Posting):
     def open(self):
         self.output = self.connect()
-        self.output.write(head("GET", "/mcp/sse", {"Accept": "text/event-stream"}))
+        self.output.write(head("GET", f"{self.root}/sse", {"Accept": "text/event-stream", **self.credential}))
         status, fields = self.output.response()
         if status != 200:
             raise Ended(status)
@@ -301,7 +308,7 @@ class Sse(Posting):
 
     def pieces(self, message, size=None):
         self.posting = self.free_wire()
-        return self.posting, post(self.path, message, {}, size)
+        return self.posting, post(self.path, message, self.credential, size)
 
     def sent(self):
         self.accepted(self.posting)
@@ -319,9 +326,9 @@ class Http(Posting):
         self.session, self.flying = {}, {}
 
     def fields(self, message):
-        fields = {"MCP-Protocol-Version": self.version, **self.session}
+        fields = {"MCP-Protocol-Version": self.version, **self.session, **self.credential}
         if self.is_modern and isinstance(message, dict):
-            name = message.get("params", {}).get("name")
+            name = next(filter(None, map(message.get("params", {}).get, ("name", "uri", "taskId"))), None)
             fields |= {"Mcp-Method": message["method"]} | ({"Mcp-Name": name} if name else {})
         return fields
 
@@ -329,7 +336,7 @@ class Http(Posting):
         number = message["id"] if isinstance(message, dict) else next(self.ids)
         self.output = self.flying[number] = self.free_wire()
         self.incoming = self.messages(number, self.output)
-        return self.output, post("/mcp", message, self.fields(message), size)
+        return self.output, post(self.root, message, self.fields(message), size)
 
     def messages(self, number, wire):
         status, fields = wire.response()
@@ -352,7 +359,7 @@ class Http(Posting):
 
     def tell(self, message):
         wire = self.free_wire()
-        wire.write(post("/mcp", {"jsonrpc": "2.0", **message}, self.fields(message))[0])
+        wire.write(post(self.root, {"jsonrpc": "2.0", **message}, self.fields(message))[0])
         self.accepted(wire)
 
     def cancel(self, request):
@@ -371,7 +378,7 @@ WAYS = [f"{transport}-{era}" for era in ("legacy", "modern") for transport in TR
 LEGACY_WAYS, MODERN_WAYS = WAYS[:4], WAYS[4:]
 
 
-def connect(way, port, address="127.0.0.1", legacy=LEGACY, timeout=TIMEOUT):
+def connect(way, port, address="127.0.0.1", legacy=LEGACY, timeout=TIMEOUT, key=None, endpoint=None):
     """A client without a session yet; see `begin`."""
     transport, era = way.split("-")
-    return TRANSPORTS[transport](port, MODERN if era == "modern" else legacy, address, timeout)
+    return TRANSPORTS[transport](port, MODERN if era == "modern" else legacy, address, timeout, key, endpoint)

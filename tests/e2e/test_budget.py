@@ -14,6 +14,8 @@ A_SECOND, BURST = 20, 6
 def test_all_nodes_together_stay_within_a_budget_also_after_a_restart(new_cluster, tmp_path, measured):
     # Each line that a node sends to its upstream goes into one file.
     seen, config = tmp_path / "seen", tmp_path / "cluster.toml"
+    # A program cannot create a file beside the data directory.
+    seen.touch()
     command = f"tee -a '{seen}' | '{sys.executable}' '{FAKE}'"
     config.write_text(f'[[upstream]]\nname = "slow"\ncommand = "sh"\nargs = ["-c", {json.dumps(command)}]\n')
     cluster = new_cluster(nodes=3, config=config)

@@ -24,6 +24,8 @@ PEER_OFFSET = 1121
 def write_config(directory, rest=""):
     """Upstreams: "fake" has tasks and can change its tools, "busy" writes the argument `by` of each call to the file `marks`, and "old"
     does that in the legacy era only."""
+    # A confined program cannot create a file beside the data directory.
+    (directory / "marks").touch()
     busy = [ROOT / "tests/upstream/fake_busy.py", "--marks", directory / "marks"]
     fakes = {"fake": [ROOT / "tests/upstream/fake_stdio.py", "--tasks"], "busy": busy, "old": [*busy, "--legacy"]}
     tables = (f'[[upstream]]\nname = "{name}"\ncommand = "{sys.executable}"\nargs = {json.dumps(list(map(str, args)))}\n' for name, args in fakes.items())

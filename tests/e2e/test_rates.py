@@ -196,7 +196,7 @@ def test_an_address_that_goes_on_is_blocked_shown_and_unblocked(limited):
     bad = Client(node.base, "127.0.0.2")
 
     def shown():
-        return json.loads(request(f"{node.url}/cluster/limits")[2])
+        return json.loads(node.run("limits", "show", "--json").stdout)
 
     def is_answered():
         try:

@@ -70,7 +70,7 @@ async fn a_trailing_slash_is_accepted_and_unknown_paths_name_the_endpoint() {
     for path in ["/", "/nowhere", "/mcp/x", "/sse"] {
         wire.send(&format!("GET {path} HTTP/1.1\r\nhost: localhost\r\n\r\n")).await;
         let reply = wire.reply().await;
-        assert!(reply.status == 404 && reply.body.contains(" /mcp\n"), "{path}: {reply:?}");
+        assert!(reply.status == 404 && reply.body.contains(" is /mcp"), "{path}: {reply:?}");
     }
     let hello = initialize("2025-11-25");
     for body in [hello.clone(), format!("\u{feff}{hello}")] {

@@ -91,7 +91,12 @@ impl Server {
             homes: None,
             traces: Traces::default(),
             budget,
-            snapshots: tokio::sync::watch::channel(Snapshot::new(router.routes(), &config)).1,
+            snapshots: tokio::sync::watch::channel(Snapshot::new(
+                router.routes(),
+                &config,
+                erlmcp::access::Access::new(false),
+            ))
+            .1,
             router,
             recorder: recorder.clone(),
             server_info: raw(&json!({ "name": "test", "version": "1" })),
@@ -103,7 +108,7 @@ impl Server {
         let rates = pipeline.rates();
         let edge = HttpService::new(pipeline, config.clone(), address);
         let routes = edge.routes().merge(about_the_node());
-        let http = HttpProtocol::new((Some(edge.clone()), routes), &config, &ending, rates.clone());
+        let http = HttpProtocol::new((Some(edge.clone()), routes), &config, &ending, rates.clone(), None);
         let options = ListenerOptions { gate, recorder: recorder.clone(), rates, refused_max: 256, ending };
         let (clients, lines) =
             (Clients::new(&config, options), LineProtocol::new(edge.clone(), http.clone()));

@@ -14,7 +14,7 @@ const ROWS: &[&[&str]] = &[
     &["transport", "admin"],
     &["pipeline"],
     &["net", "router", "upstream"],
-    &["admission", "session", "monitor"],
+    &["access", "admission", "session", "monitor"],
     &["api", "mcp"],
     &["memory"],
     &["auth"],

@@ -299,12 +299,12 @@ async fn call(router: &Router, name: &str) -> Result<String, RpcError> {
     let client = Client::legacy();
     let request = client.request("tools/call", &json!({"name": name, "arguments": {}}).to_string());
     let (responder, _outbox) = Responder::new(None, CancellationToken::new());
-    if router.routes().must_wait(Era::Legacy, &request) {
+    if router.routes().must_wait(&erlmcp::access::Rights::ALL, Era::Legacy, &request) {
         router.routes().started(Era::Legacy).await;
     }
     router
         .routes()
-        .resolve(client.caller.era(), Some(&request))
+        .resolve(&erlmcp::access::Rights::ALL, client.caller.era(), Some(&request))
         .serve(&request, &client.caller, &responder)
         .await
         .map(|result| result.get().to_owned())
@@ -379,7 +379,7 @@ async fn one_hung_upstream_delays_no_other() {
             let (responder, _outbox) = Responder::new(None, CancellationToken::new());
             let reply = router
                 .routes()
-                .resolve(caller.era(), Some(&request))
+                .resolve(&erlmcp::access::Rights::ALL, caller.era(), Some(&request))
                 .serve(&request, caller, &responder)
                 .await;
             reply.map(|result| result.get().to_owned())

@@ -55,7 +55,12 @@ impl Node {
         let (a, stop) = (providers[0].clone(), CancellationToken::new());
         let router = Router::start(providers, SOON, TaskKey::random(), Arc::default(), &stop);
         let pipeline = Pipeline::start(PipelineOptions {
-            snapshots: tokio::sync::watch::channel(Snapshot::new(router.routes(), &config)).1,
+            snapshots: tokio::sync::watch::channel(Snapshot::new(
+                router.routes(),
+                &config,
+                erlmcp::access::Access::new(false),
+            ))
+            .1,
             router,
             recorder: Arc::default(),
             server_info: raw(&json!({ "name": "test", "version": "1" })),

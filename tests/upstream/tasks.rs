@@ -43,7 +43,12 @@ impl Node {
             traces: Default::default(),
             homes: None,
             budget: SharedBudget::default(),
-            snapshots: tokio::sync::watch::channel(Snapshot::new(router.routes(), &config)).1,
+            snapshots: tokio::sync::watch::channel(Snapshot::new(
+                router.routes(),
+                &config,
+                erlmcp::access::Access::new(false),
+            ))
+            .1,
             router,
             recorder: recorder.clone(),
             server_info: raw(&json!({ "name": "test", "version": "1" })),
@@ -55,7 +60,8 @@ impl Node {
         let rates = pipeline.rates();
         let edge = HttpService::new(pipeline, config.clone(), address);
         let ending = Ending::at_once(stop.clone());
-        let http = HttpProtocol::new((Some(edge.clone()), edge.routes()), &config, &ending, rates.clone());
+        let http =
+            HttpProtocol::new((Some(edge.clone()), edge.routes()), &config, &ending, rates.clone(), None);
         let gate = Gate::alone(config.http.connections_max);
         let options = ListenerOptions { gate, recorder, rates, refused_max: 9, ending };
         tokio::spawn(async move { net::serve(Listener::Tcp(socket), http, &config, options).await });

@@ -9,11 +9,12 @@ use std::fmt;
 
 use serde::{Deserialize, Serialize};
 
+use crate::access::{ApiKey, RolesPart};
 use crate::id::{BudgetName, Incarnation, NodeId};
 use crate::limits::{Budget, Limits, is_whole};
 use crate::members::MemberClaim;
 use crate::share::{LeaseId, Opening, Renewal};
-use crate::wire::LedgerError;
+use crate::wire::{ACCESS_VERSION, LedgerError};
 
 /// A change put to the ledger.
 ///
@@ -117,6 +118,20 @@ pub enum Command {
         /// Connections by node.
         targets: BTreeMap<NodeId, Option<u32>>,
     },
+    /// Adds an API key under a name that no other has.
+    AddKey {
+        /// Its name.
+        name: String,
+        /// Its hash and its times.
+        key: ApiKey,
+    },
+    /// Removes an API key.
+    RemoveKey {
+        /// Its name.
+        name: String,
+    },
+    /// Writes a part of the roles file.
+    WriteRoles(RolesPart),
 }
 
 impl Command {
@@ -136,6 +151,9 @@ impl Command {
             Self::Renew { .. } => "renew",
             Self::Expire { .. } => "expire",
             Self::SetTargets { .. } => "set_targets",
+            Self::AddKey { .. } => "add_key",
+            Self::RemoveKey { .. } => "remove_key",
+            Self::WriteRoles(_) => "write_roles",
         }
     }
 
@@ -143,6 +161,15 @@ impl Command {
     #[must_use]
     pub const fn is_about_shares(&self) -> bool {
         matches!(self, Self::Open(_) | Self::Renew { .. } | Self::Expire { .. } | Self::SetTargets { .. })
+    }
+
+    /// Whether the command changes who may use what.
+    #[must_use]
+    pub const fn changes_access(&self) -> bool {
+        matches!(
+            self,
+            Self::AddKey { .. } | Self::RemoveKey { .. } | Self::WriteRoles(RolesPart { is_last: true, .. })
+        )
     }
 
     /// Whether the command sets a value that stays the same when it is set again, so that an attempt without
@@ -164,6 +191,7 @@ impl Command {
     #[must_use]
     pub fn version(&self) -> u32 {
         match self {
+            Self::AddKey { .. } | Self::RemoveKey { .. } | Self::WriteRoles(_) => ACCESS_VERSION,
             Self::SetGuaranteed { .. } | Self::Open(Opening { guaranteed: Some(_), .. }) => 3,
             // Older members could not keep to it.
             Self::SetBudget { budget: Some(budget), .. } if budget.is_limited() => 3,

@@ -5,6 +5,7 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
+use crate::access::{API_KEY, ROLES, ROLES_DRAFT, RolesFile};
 use crate::id::BudgetName;
 use crate::ledger::{Cluster, Ledger};
 use crate::members;
@@ -40,10 +41,14 @@ impl Ledger {
             budgets.map(|(budget_name, own)| (format!("{NAMED_BUDGET}{budget_name}"), value_to_json(own))),
         );
         all.extend(self.shares.iter().map(|(node, share)| (share::key(*node), value_to_json(share))));
+        all.extend(self.keys.iter().map(|(name, key)| (format!("{API_KEY}{name}"), value_to_json(key))));
+        for (key, file) in [(ROLES, &self.roles), (ROLES_DRAFT, &self.roles_draft)] {
+            all.extend(file.iter().flat_map(|file| file.entries(key)));
+        }
         all
     }
 
-    /// Rebuilds the state from the keys and values of [`Ledger::entries`].
+    /// Rebuilds the state from the keys and values of [`Ledger::entries`], in their order.
     ///
     /// # Errors
     /// [`LedgerError`] when they are of a newer release or malformed.
@@ -68,9 +73,23 @@ impl Ledger {
             }
             LIMITS => self.limits = value_from_json(key, text)?,
             BUDGET => self.budget = value_from_json(key, text)?,
+            _ if let Some(file) = self.roles_file(key) => match key.contains('/') {
+                true => file.parts.push(value_from_json(key, text)?),
+                false => file.revision = value_from_json(key, text)?,
+            },
             _ => self.read_list_entry(key, text)?,
         }
         Ok(())
+    }
+
+    /// The roles file or draft to which `key` belongs.
+    fn roles_file(&mut self, key: &str) -> Option<&mut RolesFile> {
+        let file = match key.split('/').next()? {
+            ROLES => &mut self.roles,
+            ROLES_DRAFT => &mut self.roles_draft,
+            _ => return None,
+        };
+        Some(Arc::make_mut(file.get_or_insert_default()))
     }
 
     fn read_list_entry(&mut self, key: &str, text: &str) -> Result<(), LedgerError> {
@@ -86,6 +105,8 @@ impl Ledger {
             Arc::make_mut(&mut self.named_limits).insert(read_name(name)?, value_from_json(key, text)?);
         } else if let Some(name) = key.strip_prefix(NAMED_BUDGET) {
             Arc::make_mut(&mut self.named_budgets).insert(read_name(name)?, value_from_json(key, text)?);
+        } else if let Some(name) = key.strip_prefix(API_KEY) {
+            Arc::make_mut(&mut self.keys).insert(name.to_owned(), value_from_json(key, text)?);
         } else {
             return Err(unknown());
         }

@@ -8,6 +8,7 @@ use std::sync::Arc;
 
 use serde::{Deserialize, Serialize};
 
+use crate::access::{ApiKey, RolesFile};
 use crate::budgets::BUDGETS_MAX;
 use crate::command::Command;
 use crate::entries::{BUDGET, LIMITS, NAMED_BUDGET, NAMED_LIMIT};
@@ -16,7 +17,7 @@ use crate::limits::{BUDGET_NAMES_MAX, Budget, Limits};
 use crate::members::{self, MEMBERS_MAX, MemberClaim, MemberRecord};
 use crate::receipt::{Reason, Receipt};
 use crate::share::Share;
-use crate::wire::{GUARANTEE_VERSION, STATE_VERSION, value_to_json};
+use crate::wire::{ACCESS_VERSION, GUARANTEE_VERSION, STATE_VERSION, value_to_json};
 
 /// The longest cluster id, in bytes.
 const CLUSTER_ID_BYTES_MAX: usize = 64;
@@ -55,6 +56,9 @@ pub struct Ledger {
     pub(crate) named_limits: Arc<BTreeMap<BudgetName, u32>>,
     pub(crate) named_budgets: Arc<BTreeMap<BudgetName, Budget>>,
     pub(crate) shares: Arc<BTreeMap<NodeId, Share>>,
+    pub(crate) keys: Arc<BTreeMap<String, ApiKey>>,
+    pub(crate) roles: Option<Arc<RolesFile>>,
+    pub(crate) roles_draft: Option<Arc<RolesFile>>,
 }
 
 /// Changes of a command that was not refused.
@@ -181,6 +185,9 @@ impl Ledger {
             Command::SetBudget { budget_name: Some(budget_name), budget } => {
                 self.set_named_budget(budget_name, *budget)
             }
+            Command::AddKey { name, key } => self.add_key(name, key),
+            Command::RemoveKey { name } => self.remove_key(name),
+            Command::WriteRoles(part) => self.write_roles(part),
             Command::Found { .. }
             | Command::Open(_)
             | Command::Renew { .. }
@@ -230,7 +237,10 @@ impl Ledger {
         if let Some(problem) = claim.problem() {
             return Err(out_of_range(problem));
         }
-        if self.shares.values().any(|share| share.start > 0) && claim.reads < GUARANTEE_VERSION {
+        let has_access = !self.keys.is_empty() || self.roles.is_some();
+        if self.shares.values().any(|share| share.start > 0) && claim.reads < GUARANTEE_VERSION
+            || has_access && claim.reads < ACCESS_VERSION
+        {
             return Err(out_of_range(
                 "this node's release is older than the cluster's; update this node first",
             ));
@@ -365,7 +375,7 @@ fn set_named<T: Clone + PartialEq + Serialize>(
     Ok(vec![change])
 }
 
-fn out_of_range(problem: &str) -> Reason {
+pub(crate) fn out_of_range(problem: &str) -> Reason {
     Reason::OutOfRange { problem: problem.to_owned() }
 }
 

@@ -5,6 +5,7 @@
 //! total: any command in any state gives a receipt, never a panic.
 #![warn(clippy::expect_used)]
 
+mod access;
 mod budgets;
 mod command;
 mod entries;
@@ -19,6 +20,7 @@ mod share;
 mod shares;
 mod wire;
 
+pub use access::{ApiKey, KEYS_MAX, ROLES_PART_BYTES_MAX, ROLES_PARTS_MAX, RolesFile, RolesPart};
 pub use budgets::{BUDGETS_MAX, BudgetShare, CLUSTER_BUDGET, Division, Fraction, WHOLE};
 pub use command::Command;
 pub use id::{BUDGET_NAME_BYTES_MAX, BudgetName, IdError, Incarnation, NodeId};

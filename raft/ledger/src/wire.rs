@@ -16,7 +16,11 @@ use crate::command::Command;
 /// | 1 | members, limits, budgets |
 /// | 2 | shares: `open`, `renew`, `expire`, `set_targets`; `remove_member` with `now` |
 /// | 3 | guaranteed shares: `open` and `renew` with `guaranteed`, `set_guaranteed`; budgets with `per_s` |
-pub const VERSION: u32 = 3;
+/// | 4 | access: `add_key`, `remove_key`, `write_roles` |
+pub const VERSION: u32 = 4;
+
+/// The first version with API keys and roles.
+pub(crate) const ACCESS_VERSION: u32 = 4;
 
 /// The first version in which nodes report what they keep.
 pub const GUARANTEE_VERSION: u32 = 3;
@@ -116,12 +120,12 @@ mod tests {
 
     #[test]
     fn a_command_of_a_newer_release_is_a_clear_error() {
-        let Err(error) = Command::from_json(br#"{"v":4,"do":{"teleport":{"node":1}}}"#) else {
+        let Err(error) = Command::from_json(br#"{"v":5,"do":{"teleport":{"node":1}}}"#) else {
             panic!("a newer command was read");
         };
         assert_eq!(
             error.to_string(),
-            "a command is of version 4, this release knows up to 3; update this node first"
+            "a command is of version 5, this release knows up to 4; update this node first"
         );
         assert!(matches!(
             Command::from_json(br#"{"v":1,"do":{"teleport":{"node":1}}}"#),

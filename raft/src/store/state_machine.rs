@@ -41,6 +41,8 @@ const MEMBERSHIP: &str = "raft/membership/";
 /// Bytes of a part of the membership.
 const PART_BYTES: usize = 4_000;
 
+const _: () = assert!(erlmcp_ledger::ROLES_PART_BYTES_MAX <= erlmcp_storage::STATE_VALUE_BYTES_MAX);
+
 /// The newest form of a snapshot.
 const SNAPSHOT_FORMAT: u32 = 1;
 
@@ -132,7 +134,7 @@ impl StateMachine {
         if let Some(at_apply) = self.at_apply {
             return Err(at_apply());
         }
-        let mut writes = Vec::new();
+        let (mut writes, mut changes_access) = (Vec::new(), false);
         let mut responses = Vec::with_capacity(batch.len());
         let ledger = Arc::make_mut(&mut self.ledger);
         for (entry, responder) in batch {
@@ -141,6 +143,7 @@ impl StateMachine {
                 EntryPayload::Blank => Receipt::Done,
                 EntryPayload::Normal(command) => {
                     self.share_entries += u64::from(command.is_about_shares());
+                    changes_access |= command.changes_access();
                     let (receipt, changes) = ledger.apply(entry.log_id.index(), &command);
                     writes.extend(changes.into_iter().map(state_write));
                     receipt
@@ -156,6 +159,10 @@ impl StateMachine {
         }
         writes.push(write(APPLIED, Some(serde_json::to_string(&self.applied)?)));
         self.space.wait(|| ready(self.store.apply(writes.clone()))).await?;
+        // A node without a majority cannot replay its log, and must not accept a removed key after a crash.
+        if changes_access {
+            self.space.durably(|done| self.store.sync_state(done)).await?;
+        }
         self.publish();
         for (responder, receipt) in responses {
             responder.send(receipt);

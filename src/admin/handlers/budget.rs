@@ -9,6 +9,7 @@ use erlmcp_ledger::{Budget, BudgetName, CLUSTER_BUDGET, Command, Ledger, WHOLE};
 
 use super::request;
 use super::request::{AdminRefusal, AdminReply, AdminRequest};
+use crate::access::KEY_PREFIX;
 use crate::admin::context::Admin;
 use crate::api::{BudgetEntry, BudgetNode, BudgetReport, Rate, SetBudget, UPSTREAM_BUDGET, WithNodes};
 use crate::telemetry::metrics::Group;
@@ -23,6 +24,7 @@ fn report(admin: &Admin, ledger: &Ledger) -> BudgetReport {
     let upstreams = admin.source.upstreams.health();
     let is_configured = |name: &BudgetName| {
         name.as_str() == CLUSTER_BUDGET
+            || name.as_str().strip_prefix(KEY_PREFIX).is_some_and(|key| ledger.keys().contains_key(key))
             || upstreams.iter().any(|upstream| of_upstream(name) == Some(&upstream.name))
     };
     let entry = |(name, budget): (BudgetName, Budget)| {
@@ -53,6 +55,10 @@ fn of_upstream(name: &BudgetName) -> Option<&str> {
     name.as_str().strip_prefix(UPSTREAM_BUDGET).filter(|upstream| !upstream.is_empty())
 }
 
+fn is_of_key(name: &BudgetName) -> bool {
+    name.as_str().strip_prefix(KEY_PREFIX).is_some_and(|key| !key.is_empty())
+}
+
 /// `POST /cluster/budget {"name":"upstream:NAME","rate":"5000/h","burst":N}`; without `rate` it is removed.
 /// The name `cluster` is of all messages of clients.
 pub(crate) async fn set(
@@ -67,10 +73,12 @@ pub(crate) async fn set(
         Ok(name) if name.as_str() == CLUSTER_BUDGET => {
             Command::SetBudget { budget_name: None, budget: Some(budget.unwrap_or_default()) }
         }
-        Ok(name) if of_upstream(&name).is_some() => Command::SetBudget { budget_name: Some(name), budget },
+        Ok(name) if of_upstream(&name).is_some() || is_of_key(&name) => {
+            Command::SetBudget { budget_name: Some(name), budget }
+        }
         _ => {
             let reason = format!(
-                "{:?} is not a budget; it is \"cluster\", or \"upstream:\" and the name of an upstream",
+                "{:?} is not a budget; it is \"cluster\", \"upstream:NAME\" or \"key:NAME\"",
                 request.name
             );
             return Err(AdminRefusal(StatusCode::BAD_REQUEST, reason));

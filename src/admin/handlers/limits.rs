@@ -4,15 +4,16 @@ use std::sync::Arc;
 
 use axum::Json;
 use axum::extract::State;
-use axum::http::StatusCode;
+use axum::http::{HeaderMap, StatusCode};
 
-use super::request::{AdminRefusal, AdminReply, AdminRequest};
+use super::request::{AdminRefusal, AdminReply, AdminRequest, check_token};
 use crate::admin::context::Admin;
 use crate::api::{LimitsReport, Unblock};
 
 /// `GET /cluster/limits`: addresses that this node has refused or blocked for their rates.
-pub(crate) async fn show(State(admin): State<Arc<Admin>>) -> Json<LimitsReport> {
-    Json(admin.rates.get().map(|rates| rates.report()).unwrap_or_default())
+pub(crate) async fn show(State(admin): State<Arc<Admin>>, headers: HeaderMap) -> AdminReply<LimitsReport> {
+    check_token(&admin, &headers)?;
+    Ok(Json(admin.rates.get().map(|rates| rates.report()).unwrap_or_default()))
 }
 
 /// `POST /cluster/limits {"unblock":ADDRESS}`.

@@ -14,7 +14,6 @@ use serde::de::DeserializeOwned;
 use tracing::field::display;
 
 use crate::admin::context::Admin;
-use crate::admin::socket::ByOwner;
 use crate::admin::state::NodeState;
 use crate::api::ErrorBody;
 use crate::auth::client_address::ClientAddress;
@@ -23,8 +22,8 @@ use crate::auth::client_address::ClientAddress;
 /// that the command line waits for an action.
 const STEP_TIME: Duration = Duration::from_secs(5);
 
-/// An admin request is a few numbers.
-const BODY_BYTES_MAX: usize = 4096;
+/// Most admin requests are a few numbers.
+const BODY_BYTES: usize = 4096;
 
 /// Time for the body of an admin request.
 const BODY_TIME: Duration = Duration::from_secs(5);
@@ -43,9 +42,9 @@ impl IntoResponse for AdminRefusal {
 }
 
 /// # Errors
-/// The refusal of a request without the admin token, unless it came through the operator's socket.
-pub(super) fn check_token(admin: &Admin, headers: &HeaderMap, is_owner: bool) -> Result<(), AdminRefusal> {
-    if is_owner || admin.token.admits(headers) {
+/// The refusal of a request without the admin token.
+pub(crate) fn check_token(admin: &Admin, headers: &HeaderMap) -> Result<(), AdminRefusal> {
+    if admin.token.admits(headers) {
         return Ok(());
     }
     let reason = "admin token required: Authorization: Bearer <token>";
@@ -54,7 +53,7 @@ pub(super) fn check_token(admin: &Admin, headers: &HeaderMap, is_owner: bool) ->
 
 /// The parsed request, if the token is right. The token is checked before the body is read, and the body has
 /// a time limit, so clients without the token cannot make the node wait.
-pub(crate) struct AdminRequest<T>(pub(crate) T, pub(crate) Sender);
+pub(crate) struct AdminRequest<T, const BODY_BYTES_MAX: usize = BODY_BYTES>(pub(crate) T, pub(crate) Sender);
 
 /// The address from which an admin request came; `None` for the operator's socket.
 pub(crate) struct Sender(Option<IpAddr>);
@@ -71,12 +70,13 @@ impl Sender {
     }
 }
 
-impl<T: DeserializeOwned> FromRequest<Arc<Admin>> for AdminRequest<T> {
+impl<T: DeserializeOwned, const BODY_BYTES_MAX: usize> FromRequest<Arc<Admin>>
+    for AdminRequest<T, BODY_BYTES_MAX>
+{
     type Rejection = AdminRefusal;
 
-    async fn from_request(request: Request, admin: &Arc<Admin>) -> Result<AdminRequest<T>, AdminRefusal> {
-        let is_owner = request.extensions().get::<ByOwner>().is_some();
-        check_token(admin, request.headers(), is_owner)?;
+    async fn from_request(request: Request, admin: &Arc<Admin>) -> Result<Self, AdminRefusal> {
+        check_token(admin, request.headers())?;
         let from = Sender(request.extensions().get::<ClientAddress>().map(|client| client.0));
         let body = axum::body::to_bytes(request.into_body(), BODY_BYTES_MAX);
         let body = match tokio::time::timeout(BODY_TIME, body).await {
@@ -136,6 +136,22 @@ pub(crate) async fn wait_applied(
             Err(unavailable(source, &reason))
         }
     }
+}
+
+/// The ledger once the clients of this node are served under the keys and roles of the entry `index`.
+///
+/// # Errors
+/// Those of [`wait_applied`].
+pub(crate) async fn wait_in_effect(
+    admin: &Admin,
+    index: u64,
+    command: &str,
+) -> Result<Arc<Ledger>, AdminRefusal> {
+    let ledger = wait_applied(&admin.source, index, command).await?;
+    let mut snapshots = admin.snapshots.clone();
+    // The change is made, whatever happens here.
+    let _ = tokio::time::timeout(STEP_TIME, snapshots.wait_for(|now| now.access.applied() >= index)).await;
+    Ok(ledger)
 }
 
 /// Puts one command to the ledger and returns its log index.

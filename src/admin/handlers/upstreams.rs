@@ -3,34 +3,25 @@
 
 use std::sync::Arc;
 
+use axum::Json;
 use axum::extract::State;
 use axum::http::{HeaderMap, StatusCode};
-use axum::{Extension, Json};
 
 use super::request::{AdminRefusal, AdminReply, AdminRequest, check_token};
 use crate::admin::context::Admin;
 use crate::admin::reload::ReloadMode;
-use crate::admin::socket::ByOwner;
 use crate::api::{Reload, Reloaded, Tool, Upstream};
 
 /// `GET /cluster/upstreams`: with the causes of failures, which may hold output of programs.
-pub(crate) async fn show(
-    State(admin): State<Arc<Admin>>,
-    owner: Option<Extension<ByOwner>>,
-    headers: HeaderMap,
-) -> AdminReply<Vec<Upstream>> {
-    check_token(&admin, &headers, owner.is_some())?;
+pub(crate) async fn show(State(admin): State<Arc<Admin>>, headers: HeaderMap) -> AdminReply<Vec<Upstream>> {
+    check_token(&admin, &headers)?;
     let nodes = admin.source.nodes();
     Ok(Json(admin.source.upstreams.health().into_iter().map(|one| nodes.complete(one)).collect()))
 }
 
 /// `GET /cluster/tools`: also the tools that are hidden from clients.
-pub(crate) async fn tools(
-    State(admin): State<Arc<Admin>>,
-    owner: Option<Extension<ByOwner>>,
-    headers: HeaderMap,
-) -> AdminReply<Vec<Tool>> {
-    check_token(&admin, &headers, owner.is_some())?;
+pub(crate) async fn tools(State(admin): State<Arc<Admin>>, headers: HeaderMap) -> AdminReply<Vec<Tool>> {
+    check_token(&admin, &headers)?;
     Ok(Json(admin.source.upstreams.tools()))
 }
 

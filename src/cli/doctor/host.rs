@@ -1,4 +1,4 @@
-//! The host: open files, memory, CPUs, clock. Read from the system's own small text files.
+//! The host: open files, memory, CPUs, clock, Landlock. Read from the system's own small text files.
 //!
 //! Each judgement is a plain function of the numbers, so that a test can be a different host.
 
@@ -7,6 +7,7 @@ use std::thread::available_parallelism;
 
 use super::Finding;
 use crate::config::{Config, FilesPlan, Sections};
+use crate::upstream::has_landlock;
 use crate::util::memory::Memory;
 use crate::util::open_files::OpenFiles;
 
@@ -37,6 +38,7 @@ pub(super) fn findings(config: &Config) -> Vec<Finding> {
     all.push(processors(cores, quota, s.runtime.worker_threads));
     let clock = read("/sys/devices/system/clocksource/clocksource0/current_clocksource");
     all.push(clock_source(clock.as_deref().map(str::trim)));
+    all.push(landlock(has_landlock()));
     all
 }
 
@@ -121,6 +123,16 @@ fn clock_source(name: Option<&str>) -> Finding {
     }
 }
 
+fn landlock(is_there: bool) -> Finding {
+    if is_there {
+        return Finding::ok("Landlock", "available", "programs of upstreams cannot read the secret files");
+    }
+    Finding::ok("Landlock", "missing", "").warn(
+        "programs of upstreams can read the data directory, the secret files and each other's tokens",
+        "use Linux 5.19 or later with landlock in the boot parameter lsm=; a seccomp profile must allow it",
+    )
+}
+
 /// `cpu.max`: "200000 100000" means two cores; "max 100000" means no quota.
 fn cpu_quota(text: &str) -> Option<f64> {
     let (quota, period) = text.trim().split_once(' ')?;
@@ -170,6 +182,11 @@ mod tests {
     fn system_files_are_read_as_they_are_written() {
         assert_eq!(cpu_quota("200000 100000\n"), Some(2.0));
         assert_eq!(cpu_quota("max 100000\n"), None);
+    }
+
+    #[test]
+    fn a_kernel_without_landlock_is_warned_of() {
+        assert_eq!((landlock(true).verdict, landlock(false).verdict), (Verdict::Ok, Verdict::Warn));
     }
 
     #[test]

@@ -3,6 +3,7 @@
 //! Reads and measures; leaves nothing changed. Every line has a measured value, a result, its meaning, and a
 //! remedy if needed.
 
+mod certificate;
 mod disk;
 mod host;
 mod ports;
@@ -77,6 +78,7 @@ fn examine(config: &Config) -> Vec<Finding> {
     let mut all = host::findings(config);
     all.extend(disk::findings(config));
     all.extend(ports::findings(config));
+    all.extend(certificate::finding(config));
     all
 }
 

@@ -36,7 +36,11 @@ pub(super) async fn status(args: &StatusArgs) -> Result<String, CliError> {
         return watch(&candidates, args.client.json).await;
     }
     let response = match args.wait {
-        Some(seconds) => wait::until_healthy(|| client::get(&candidates, PATH), seconds).await?,
+        // A node may be created during the wait.
+        Some(seconds) => {
+            let get = || async { client::get(&client::for_view(&args.client)?, PATH).await };
+            wait::until_healthy(get, seconds).await?
+        }
         None => client::get(&candidates, PATH).await?,
     };
     status_page(response, args.client.json)

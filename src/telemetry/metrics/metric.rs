@@ -131,6 +131,8 @@ metrics! {
         ClusterConnectionsLimit: State = "erlmcp_cluster_connections_limit";
         /// Time until the node must have renewed its share of the limit; 0 if there is nothing to renew
         ConnectionsLimitExpires: State = "erlmcp_connections_limit_expires_seconds";
+        /// End of the TLS certificate for clients and operators, since 1970; 0 without TLS
+        CertificateExpiry: State = "erlmcp_tls_certificate_expiry_timestamp_seconds";
         /// Sessions of clients that are open
         SessionsOpen: Gauge = "erlmcp_sessions_open";
         /// Sessions of clients opened
@@ -190,6 +192,8 @@ metrics! {
         HasLeader: State = "erlmcp_raft_has_leader";
         /// Whether the node leads: 1 or 0
         IsLeader: State = "erlmcp_raft_is_leader";
+        /// The revision of the roles file that the node applies; 0 before the first
+        RolesRevision: State = "erlmcp_roles_revision";
         /// The current term; each election begins a new one
         RaftTerm: State = "erlmcp_raft_term";
         /// Terms that have begun since the start of the node

@@ -2,7 +2,7 @@
 
 mod rounds;
 mod suspended;
-mod task;
+pub(super) mod task;
 pub(super) mod to_legacy;
 mod to_modern;
 

@@ -97,6 +97,11 @@ impl SuspendedCalls {
         self.unfinished.wait().await;
     }
 
+    /// Gives up the calls of principals that `exists` denies.
+    pub(in crate::upstream) fn retain(&self, exists: &dyn Fn(&Principal) -> bool) {
+        self.calls.lock().retain(|_, ((principal, ..), _)| exists(principal));
+    }
+
     /// The state in `request` that names a suspended call.
     pub(in crate::upstream) fn state_in(&self, request: &Request) -> Option<String> {
         let state = request.params.text("requestState")?;
@@ -198,7 +203,9 @@ impl SuspendedCalls {
     ) {
         tokio::select! {
             biased;
-            Ok(reply) = claimed => return drop(reply.send(call)),
+            claim = claimed => if let Ok(reply) = claim {
+                return drop(reply.send(call));
+            },
             () = call.run_alone(bytes) => {}
             () = tokio::time::sleep(self.input_timeout) => {}
             () = self.stop.cancelled() => {}

@@ -14,7 +14,7 @@ use crate::upstream::run_beside;
 const CANCEL_MAX: Duration = Duration::from_secs(5);
 
 /// Creates the task, waits for it and returns its result. If the client gives up, the task is cancelled.
-pub(super) async fn run(
+pub(crate) async fn run(
     client: &Arc<McpClient>,
     mut request: Request,
     caller: &Caller,

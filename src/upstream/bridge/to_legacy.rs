@@ -1,7 +1,7 @@
 //! Calls of modern clients at upstreams that speak only the legacy era.
 //!
 //! Such an upstream knows sessions, which these clients do not have. They use the connection that clients
-//! share, or a session for one call where each session has a process of its own.
+//! share, a session of their principal at a URL, or one for a single call where each session has a process.
 
 use bytes::Bytes;
 use erlmcp_peer::random;
@@ -37,7 +37,7 @@ pub(crate) fn request(request: &Request) -> Request {
 }
 
 /// Whether `request` calls a tool that runs only as a task.
-pub(super) fn needs_task(catalogs: &CatalogStore, request: &Request) -> bool {
+pub(crate) fn needs_task(catalogs: &CatalogStore, request: &Request) -> bool {
     if request.method != Method::ToolsCall {
         return false;
     }
@@ -97,21 +97,34 @@ fn translated(request: &Request, error: RpcError) -> RpcError {
     }
 }
 
-/// Session for one call of a client that has none.
-pub(crate) struct SingleCall {
+/// Session at an upstream for a client that has none.
+pub(crate) struct BridgedSession {
     key: String,
     log_level: Option<LogLevel>,
     ended: CancellationToken,
 }
 
-impl SingleCall {
+impl BridgedSession {
     /// A new one for a request of `caller`.
-    pub(crate) fn new(caller: &Caller) -> SingleCall {
-        SingleCall { key: random::hex::<16>(), log_level: caller.log_level, ended: CancellationToken::new() }
+    pub(crate) fn of_call(caller: &Caller) -> BridgedSession {
+        BridgedSession {
+            key: random::hex::<16>(),
+            log_level: caller.log_level,
+            ended: CancellationToken::new(),
+        }
+    }
+
+    /// The one for all requests of the principal of `caller` that declare the same as it does, because the
+    /// upstream is told that only once. It lasts until it is evicted.
+    pub(crate) fn of_principal(caller: &Caller) -> BridgedSession {
+        let asked = ["elicitation", "sampling", "roots"].map(|name| caller.capabilities.has(name));
+        let modes = ["form", "url"].map(|mode| caller.capabilities.has_under("elicitation", mode));
+        let key = format!("{} {asked:?} {modes:?} {:?}", caller.principal.as_owner(), caller.log_level);
+        BridgedSession { key, log_level: caller.log_level, ended: CancellationToken::new() }
     }
 }
 
-impl SessionPort for SingleCall {
+impl SessionPort for BridgedSession {
     fn key(&self) -> &str {
         &self.key
     }

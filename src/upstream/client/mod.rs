@@ -265,16 +265,18 @@ impl McpClient {
         if self.transport.has_own_streams() { &self.state.heard } else { &self.heard }
     }
 
-    /// One message of the upstream.
+    /// One message of the upstream; an error is without secrets.
     fn read(&self, bytes: &Bytes) -> Result<Message, (Option<Id>, RpcError)> {
         self.heard().fetch_add(1, Ordering::Relaxed);
-        parse(bytes.clone()).or_else(|error| match numbers::without_nan(bytes) {
+        let mut message = parse(bytes.clone()).or_else(|error| match numbers::without_nan(bytes) {
             Some(mended) => {
                 self.state.note_once("it sends NaN or Infinity, which JSON does not have: clients read null");
                 parse(mended)
             }
             None => Err(error),
-        })
+        })?;
+        self.state.secrets.redact_message(&mut message);
+        Ok(message)
     }
 
     /// Counts invalid data; if it was the response to `id`, that request fails for this reason.
@@ -365,7 +367,7 @@ pub(super) fn error_of(error: &RawJson) -> RpcError {
 fn refusal(era: Era, refused: HttpRefusal) -> Failure {
     let status = refused.status;
     match parse(refused.body.clone()) {
-        Ok(Message::Response(Response { outcome: Err(error), .. })) => {
+        Ok(Message::Response(Response { outcome: Err(error), .. })) if !refused.is_about_credentials() => {
             let keeps = era == Era::Modern && matches!(status.as_u16(), 400 | 404);
             let error = error_of(&error);
             Failure::Refused(if keeps { error.with_status(status.as_u16()) } else { error })

@@ -173,8 +173,9 @@ impl Connections {
     /// Waits after a failure until the next start is due. False if the node stops.
     pub(crate) async fn rest(&self, failure: &Failure, health: &HealthCell, backoff: &mut Backoff) -> bool {
         let delay = backoff.delay(jitter());
-        let (upstream, reason) = (self.state.name(), failure.for_log());
-        if let Some(failures) = health.failed(&failure.to_string(), &reason) {
+        let (upstream, reason) =
+            (self.state.name(), self.state.secrets.redact(&failure.for_log()).into_owned());
+        if let Some(failures) = health.failed(&self.state.secrets.redact(&failure.to_string()), &reason) {
             let retry_in_ms = delay.as_millis();
             tracing::warn!(upstream, reason, failures, retry_in_ms, "upstream is not available");
         }

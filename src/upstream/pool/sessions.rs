@@ -167,6 +167,18 @@ impl SessionConnections {
         Ok(result)
     }
 
+    /// The session's connection, which is opened if necessary. It is not evicted while its slot is held.
+    pub(super) async fn client(
+        self: &Arc<Self>,
+        session: &Arc<dyn SessionPort>,
+        method: &Method,
+        caller: &Caller,
+    ) -> Result<(Arc<InUse<SessionConnection>>, Arc<McpClient>), RpcError> {
+        let slot = Arc::new(self.slot(caller, session, method)?);
+        let client = self.opened(&slot, caller, session, method).await?;
+        Ok((slot, client))
+    }
+
     /// Whether a request of `method` tells its session of lost state. Requests that go to all upstreams do
     /// not, because the client may not see the error of one.
     fn reports_loss(&self, method: &Method) -> bool {

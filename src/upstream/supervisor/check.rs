@@ -1,5 +1,6 @@
 //! Test of one upstream for operators: opens it as the node would, step by step, and ends it again.
 
+use std::ffi::OsString;
 use std::time::Duration;
 
 use futures_util::FutureExt;
@@ -13,6 +14,7 @@ use crate::upstream::failure::Failure;
 use crate::upstream::options::{START_TIMEOUT, UpstreamOptions};
 use crate::upstream::pool::connections::{Connections, SharedConnection};
 use crate::upstream::registry::{UpstreamDeps, UpstreamError, connections};
+use crate::upstream::secrets::Secrets;
 use crate::upstream::transport::stdio::child::Spawner;
 use crate::util::clock;
 
@@ -38,17 +40,23 @@ impl CheckStep {
 }
 
 /// Tests the upstream of `options` in at most 10 s, and passes each step to `report`. Returns whether clients
-/// can use it. Needs a tokio runtime.
-pub async fn check_upstream(options: UpstreamOptions, report: &mut (dyn FnMut(CheckStep) + Send)) -> bool {
+/// can use it. `launcher` is as in [`UpstreamDeps`]. Needs a tokio runtime.
+pub async fn check_upstream(
+    options: UpstreamOptions,
+    launcher: Option<Vec<OsString>>,
+    report: &mut (dyn FnMut(CheckStep) + Send),
+) -> bool {
+    let secrets = Secrets::new(&options.upstream);
     let mut since_ms = clock::monotonic_ms();
     let mut say = |name, done: Result<String, String>| {
         let now_ms = clock::monotonic_ms();
         let took_ms = now_ms - std::mem::replace(&mut since_ms, now_ms);
         let is_ok = done.is_ok();
-        report(CheckStep { name, took_ms, text: done.unwrap_or_else(|reason| reason), is_ok });
+        let text = secrets.redact(&done.unwrap_or_else(|reason| reason)).into_owned();
+        report(CheckStep { name, took_ms, text, is_ok });
         is_ok
     };
-    let connections = match open(options) {
+    let connections = match open(options, launcher) {
         Ok(connections) => connections,
         Err(error) => return say("settings", Err(error.to_string())),
     };
@@ -86,13 +94,18 @@ pub async fn check_upstream(options: UpstreamOptions, report: &mut (dyn FnMut(Ch
     is_ok
 }
 
-fn open(options: UpstreamOptions) -> Result<std::sync::Arc<Connections>, UpstreamError> {
+fn open(
+    options: UpstreamOptions,
+    launcher: Option<Vec<OsString>>,
+) -> Result<std::sync::Arc<Connections>, UpstreamError> {
     options.check().map_err(UpstreamError::Option)?;
     // Short steps: the test is to end in time.
     let options = UpstreamOptions { stop_step_ms: 200, ..options };
     let states = RequestStates::new(&[], 0);
-    let deps = UpstreamDeps { launcher: None, states };
-    connections(options, &deps, &Spawner::start(None)?, CancellationToken::new(), &TaskTracker::new())
+    let spawner = Spawner::start(launcher.clone())?;
+    spawner.protect(&options.protected);
+    let deps = UpstreamDeps { launcher, states };
+    connections(options, &deps, &spawner, CancellationToken::new(), &TaskTracker::new())
 }
 
 fn described(found: &[SharedConnection]) -> String {

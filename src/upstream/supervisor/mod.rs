@@ -186,6 +186,7 @@ impl Supervisor {
             }
             let (upstream, list, reason) =
                 (self.connections.state.name(), kind.method(), failure.to_string());
+            let reason = &*self.connections.state.secrets.redact(&reason);
             tracing::warn!(upstream, list = &*list, reason, "cannot read a list of an upstream, retrying");
         }
         self.set(&Availability::Ready(shared.client.clone()));
@@ -306,6 +307,7 @@ impl Supervisor {
                 Err(failure) if !is_process => break WatchEnd::Over(failure.to_string().into()),
                 Err(failure) => {
                     let (upstream, reason) = (connections.state.name(), failure.to_string());
+                    let reason = &*connections.state.secrets.redact(&reason);
                     tracing::warn!(upstream, reason, "cannot read the lists of an upstream");
                 }
                 Ok(()) => {}

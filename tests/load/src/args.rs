@@ -53,7 +53,8 @@ pub(crate) enum Task {
 /// Servers and requests of a run.
 #[derive(Args)]
 pub(crate) struct LoadArgs {
-    /// Servers, or nodes of one; the scheme names the transport: http, tcp, ws, or sse for HTTP with SSE
+    /// Servers, or nodes of one; the scheme names the transport: http, tcp, ws, or sse for HTTP with SSE.
+    /// With TLS: https, tls, wss, sses; name a private CA in SSL_CERT_FILE
     #[arg(required = true, value_name = "SCHEME://HOST:PORT")]
     pub(crate) targets: Vec<Target>,
     /// Share of each server in the connections, for example 7,3; even by default
@@ -187,6 +188,12 @@ pub(crate) struct FloorArgs {
     /// Server behind the proxy
     #[arg(long, value_name = "HOST:PORT", required_if_eq("transport", "proxy"))]
     pub(crate) to: Option<SocketAddr>,
+    /// Serve TLS with this certificate, in PEM format
+    #[arg(long, value_name = "FILE", requires = "key_file", conflicts_with = "to")]
+    pub(crate) cert_file: Option<PathBuf>,
+    /// Key of that certificate
+    #[arg(long, value_name = "FILE", requires = "cert_file")]
+    pub(crate) key_file: Option<PathBuf>,
 }
 
 fn positive(text: &str) -> Result<u32, String> {

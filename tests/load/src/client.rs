@@ -5,14 +5,13 @@ use std::sync::Arc;
 use anyhow::{Context as _, Result, anyhow, bail};
 use futures_util::{SinkExt as _, StreamExt as _};
 use memchr::memmem::find;
-use tokio::net::TcpStream;
 use tokio_tungstenite::WebSocketStream;
 use tokio_tungstenite::tungstenite::Message;
 use tokio_tungstenite::tungstenite::protocol::{Role, WebSocketConfig};
 
 use crate::script::{Outcome, Prepared, Refusal, Revision, Script};
 use crate::target::Transport;
-use crate::wire::{Body, Head, Wire};
+use crate::wire::{Body, Head, Stream, Wire};
 
 const INITIALIZED: &str = r#"{"jsonrpc":"2.0","method":"notifications/initialized"}"#;
 
@@ -28,7 +27,7 @@ enum Link {
     Lines(Wire),
     /// With a line for the head that names the session.
     Http(Wire, String),
-    WebSocket(Box<WebSocketStream<TcpStream>>),
+    WebSocket(Box<WebSocketStream<Stream>>),
     /// With the path for messages.
     Events(Wire, EventStream, String),
 }
@@ -198,12 +197,12 @@ async fn upgrade(wire: &mut Wire, at: &Prepared) -> Result<()> {
     Ok(())
 }
 
-async fn websocket(wire: Wire) -> WebSocketStream<TcpStream> {
+async fn websocket(wire: Wire) -> WebSocketStream<Stream> {
     let config = WebSocketConfig::default().read_buffer_size(512).write_buffer_size(0);
     WebSocketStream::from_partially_read(wire.stream, wire.read, Role::Client, Some(config)).await
 }
 
-async fn next_message(socket: &mut WebSocketStream<TcpStream>) -> Result<Message> {
+async fn next_message(socket: &mut WebSocketStream<Stream>) -> Result<Message> {
     match socket.next().await.context("the server closed the connection")?? {
         Message::Close(frame) => {
             bail!("closed with code {}", frame.map_or(1005, |frame| frame.code.into()))

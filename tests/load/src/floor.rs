@@ -5,12 +5,12 @@ use std::borrow::Cow;
 
 use anyhow::{Context as _, Result, ensure};
 use serde::Deserialize;
-use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
-use tokio::net::{TcpListener, TcpStream};
+use tokio::io::{AsyncRead, AsyncReadExt as _, AsyncWrite, AsyncWriteExt as _};
+use tokio::net::TcpListener;
 
 use crate::args::{FloorArgs, FloorTransport};
 use crate::floor_proxy::{connect, forward};
-use crate::report;
+use crate::{report, tls};
 
 #[derive(Deserialize)]
 struct Call<'a> {
@@ -37,6 +37,8 @@ pub(crate) async fn serve(args: &FloorArgs) -> Result<()> {
     if let Some(target) = args.to {
         connect(target).await?;
     }
+    let files = args.cert_file.as_ref().zip(args.key_file.as_ref());
+    let acceptor = files.map(|(cert_file, key_file)| tls::acceptor(cert_file, key_file)).transpose()?;
     let listener = TcpListener::bind(args.listen).await;
     let listener = listener.with_context(|| format!("cannot listen on {}", args.listen))?;
     report::print_error(&format!("serving on {}; Ctrl-C ends it\n", listener.local_addr()?))?;
@@ -44,14 +46,18 @@ pub(crate) async fn serve(args: &FloorArgs) -> Result<()> {
         let (stream, _) = listener.accept().await?;
         stream.set_nodelay(true)?;
         // A client that leaves ends its task.
-        match args.to {
-            Some(target) => tokio::spawn(forward(stream, target)),
-            None => tokio::spawn(converse(stream, args.transport)),
+        match (args.to, &acceptor) {
+            (Some(target), _) => tokio::spawn(forward(stream, target)),
+            (None, Some(acceptor)) => {
+                let (handshake, transport) = (acceptor.accept(stream), args.transport);
+                tokio::spawn(async move { converse(handshake.await?, transport).await })
+            }
+            (None, None) => tokio::spawn(converse(stream, args.transport)),
         };
     }
 }
 
-async fn converse(mut stream: TcpStream, transport: FloorTransport) -> Result<()> {
+async fn converse(mut stream: impl AsyncRead + AsyncWrite + Unpin, transport: FloorTransport) -> Result<()> {
     let mut read = Vec::new();
     loop {
         let (body, end) = loop {
@@ -75,6 +81,7 @@ async fn converse(mut stream: TcpStream, transport: FloorTransport) -> Result<()
             ),
         };
         stream.write_all(response.as_bytes()).await?;
+        stream.flush().await?;
         read.drain(..end);
         if read.is_empty() {
             read = Vec::new();

@@ -15,6 +15,7 @@ mod run;
 mod script;
 mod stats;
 mod target;
+mod tls;
 mod wire;
 mod worker;
 

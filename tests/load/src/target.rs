@@ -36,6 +36,7 @@ impl Transport {
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub(crate) struct Target {
     pub(crate) transport: Transport,
+    pub(crate) is_tls: bool,
     pub(crate) address: SocketAddr,
     /// Host and port as they were given.
     pub(crate) host: String,
@@ -48,19 +49,23 @@ impl FromStr for Target {
     fn from_str(text: &str) -> Result<Target> {
         let (scheme, rest) = text.split_once("://").unwrap_or(("http", text));
         let (transport, usual) = match scheme {
-            "http" => (Transport::Http, "/mcp"),
-            "tcp" => (Transport::Tcp, ""),
-            "ws" => (Transport::WebSocket, "/mcp/ws"),
-            "sse" => (Transport::Sse, "/mcp/sse"),
-            _ => bail!("{scheme}:// is unknown; use http://, tcp://, ws:// or sse://"),
+            "http" | "https" => (Transport::Http, "/mcp"),
+            "tcp" | "tls" => (Transport::Tcp, ""),
+            "ws" | "wss" => (Transport::WebSocket, "/mcp/ws"),
+            "sse" | "sses" => (Transport::Sse, "/mcp/sse"),
+            _ => bail!(
+                "{scheme}:// is unknown; use http://, tcp://, ws:// or sse://, \
+                 and with TLS https://, tls://, wss:// or sses://"
+            ),
         };
+        let is_tls = matches!(scheme, "https" | "tls" | "wss" | "sses");
         let (host, path) = rest.find('/').map_or((rest, usual), |at| rest.split_at(at));
         let found = host.to_socket_addrs().with_context(|| format!("{host} is not HOST:PORT"))?;
         let found: Vec<SocketAddr> = found.collect();
         // Most local servers listen on 127.0.0.1 only, and "localhost" may name ::1 first.
         let address = found.iter().find(|address| address.is_ipv4()).or(found.first());
         let address = *address.with_context(|| format!("{host} has no address"))?;
-        Ok(Target { transport, address, host: host.to_owned(), path: path.to_owned() })
+        Ok(Target { transport, is_tls, address, host: host.to_owned(), path: path.to_owned() })
     }
 }
 
@@ -74,7 +79,7 @@ mod tests {
         assert_eq!(read("127.0.0.1:8080").unwrap(), (Transport::Http, "/mcp".to_owned()));
         assert_eq!(read("sse://127.0.0.1:80/events").unwrap(), (Transport::Sse, "/events".to_owned()));
         assert_eq!(read("tcp://127.0.0.1:9101").unwrap(), (Transport::Tcp, String::new()));
-        assert!(read("https://127.0.0.1:1").unwrap_err().to_string().contains("use http://, tcp://"));
+        assert!(read("ftp://127.0.0.1:1").unwrap_err().to_string().contains("use http://, tcp://"));
         assert!(read("tcp://127.0.0.1").unwrap_err().to_string().contains("is not HOST:PORT"));
     }
 }

@@ -12,16 +12,22 @@ use anyhow::{Context as _, Result, ensure};
 use memchr::memmem::find;
 use tokio::io::{AsyncRead as _, AsyncWriteExt as _, ReadBuf};
 use tokio::net::{TcpSocket, TcpStream};
+use tokio_rustls::client::TlsStream;
+use tokio_util::either::Either;
 
 use crate::target::Target;
+use crate::tls;
 
 /// Connections from one source address: with more, the kernel takes long to find a free port.
 const PER_SOURCE: u32 = 9_000;
 /// Bytes that are read at once.
 const READ_BYTES: usize = 16 * 1024;
 
+/// A connection without or with TLS.
+pub(crate) type Stream = Either<TcpStream, Box<TlsStream<TcpStream>>>;
+
 pub(crate) struct Wire {
-    pub(crate) stream: TcpStream,
+    pub(crate) stream: Stream,
     /// Bytes that were received and not used yet. An idle connection has no such buffer.
     pub(crate) read: Vec<u8>,
 }
@@ -53,16 +59,26 @@ impl Wire {
         socket.set_zero_linger()?;
         let stream = socket.connect(address).await.with_context(|| format!("cannot connect to {address}"))?;
         stream.set_nodelay(true)?;
+        let stream = if target.is_tls {
+            // On the heap, so that the task of every client does not have room for it.
+            Either::Right(Box::pin(tls::connect(&target.host, stream)).await?)
+        } else {
+            Either::Left(stream)
+        };
         Ok(Wire { stream, read: Vec::new() })
     }
 
     pub(crate) async fn send(&mut self, bytes: &[u8]) -> Result<()> {
-        Ok(self.stream.write_all(bytes).await?)
+        self.stream.write_all(bytes).await?;
+        Ok(self.stream.flush().await?)
     }
 
     /// Whether the server has not closed a connection on which nothing is awaited.
     pub(crate) fn is_open(&self) -> bool {
-        let read = self.stream.try_read(&mut [0]);
+        let read = match &self.stream {
+            Either::Left(tcp) => tcp.try_read(&mut [0]),
+            Either::Right(tls) => tls.get_ref().0.try_read(&mut [0]),
+        };
         read.is_err_and(|error| error.kind() == ErrorKind::WouldBlock)
     }
 

@@ -107,7 +107,7 @@ impl Person {
                 let serving = async {
                     let outcome = router
                         .routes()
-                        .resolve(caller.era(), Some(&request))
+                        .resolve(&erlmcp::access::Rights::ALL, caller.era(), Some(&request))
                         .serve(&request, caller, &responder)
                         .await;
                     drop(responder);

@@ -196,6 +196,7 @@ impl Endpoint {
             && self.moved.set(target.clone()).is_ok()
         {
             let (url, target) = (public_url(&self.uri.to_string()), public_url(&target.to_string()));
+            let target = &*self.headers.secrets.redact(&target);
             tracing::warn!(url, target, "an upstream redirects; set its url to the target");
         }
         let body = match head.headers.contains_key(CONTENT_ENCODING) {
@@ -214,6 +215,7 @@ impl Endpoint {
         }
         if !head.status.is_success() {
             let body = whole(body, REFUSAL_BYTES_MAX, (&self.room, client)).await.unwrap_or_default();
+            let body = self.headers.secrets.redact_body(&body);
             let retry_after_ms = retry_after_ms(&head.headers);
             return Ok(HttpReply::Refused(HttpRefusal { status: head.status, body, retry_after_ms }));
         }

@@ -4,19 +4,23 @@
 //! child to the thread that started it. The group gets signals only until its leader is reaped, so that its
 //! id cannot belong to another process.
 
+use std::collections::BTreeSet;
 use std::ffi::OsString;
 use std::io;
 use std::os::fd::OwnedFd;
+use std::path::PathBuf;
 use std::process::Stdio;
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
+use parking_lot::Mutex;
 use rustix::process::{Pid, PidfdFlags, Signal, kill_process_group, pidfd_open};
 use tokio::io::unix::AsyncFd;
 use tokio::process::{Child, ChildStderr, ChildStdin, ChildStdout, Command};
 use tokio::sync::{mpsc, oneshot};
 use tokio::time::timeout;
 
+use super::confinement::{has_landlock, hide_process};
 use super::guard::Guard;
 use super::launcher::LAUNCHER_COMMAND;
 use crate::upstream::credentials::resolve;
@@ -67,6 +71,10 @@ pub(in crate::upstream) struct Spawner {
     launcher: Option<Vec<OsString>>,
     /// Started with the first child; `None` inside: it could not be started.
     guard: OnceLock<Option<Guard>>,
+    /// The protected paths of every configuration so far: the file of a removed upstream is still a secret.
+    protected: Mutex<BTreeSet<PathBuf>>,
+    /// Found out before the first child.
+    can_confine: OnceLock<bool>,
 }
 
 /// A child just started.
@@ -92,7 +100,28 @@ impl Spawner {
         };
         // All children inherit the CPU affinity of this thread.
         affinity::unpinned(|| std::thread::Builder::new().name("upstream-start".to_owned()).spawn(serve))?;
-        Ok(Arc::new(Spawner { starts, launcher, guard: OnceLock::new() }))
+        let (guard, protected, can_confine) = (OnceLock::new(), Mutex::default(), OnceLock::new());
+        Ok(Arc::new(Spawner { starts, launcher, guard, protected, can_confine }))
+    }
+
+    /// Closes `paths` to the confined children that start from now on.
+    pub(in crate::upstream) fn protect(&self, paths: &[PathBuf]) {
+        self.protected.lock().extend(paths.iter().cloned());
+    }
+
+    /// Whether the kernel can confine children. The first call also hides this process from them.
+    fn can_confine(&self) -> bool {
+        *self.can_confine.get_or_init(|| {
+            hide_process();
+            let can_confine = has_landlock();
+            if !can_confine {
+                tracing::warn!(
+                    "this kernel has no Landlock, so programs of upstreams can read the data directory and \
+                     the secret files; see: erlmcp-node doctor"
+                );
+            }
+            can_confine
+        })
     }
 
     fn guard(&self) -> Option<&Guard> {
@@ -143,8 +172,11 @@ impl Spawner {
         let mut command = match self.launcher.as_deref() {
             Some([program, args @ ..]) => {
                 let mut command = Command::new(program);
-                command.args(args).arg(LAUNCHER_COMMAND).arg(std::process::id().to_string()).arg("--");
-                command.arg(what);
+                command.args(args).arg(LAUNCHER_COMMAND).arg(std::process::id().to_string());
+                if self.can_confine() && options.upstream.confine {
+                    command.args(&*self.protected.lock());
+                }
+                command.arg("--").arg(what);
                 command
             }
             _ => Command::new(what),

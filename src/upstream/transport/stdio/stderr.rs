@@ -11,6 +11,7 @@ use tokio::process::ChildStderr;
 use tokio::time::{MissedTickBehavior, interval};
 
 use crate::upstream::transport::lines::{Line, LineReader};
+use crate::upstream::upstream_state::UpstreamState;
 
 /// Longest line logged, in bytes; of a longer one the head.
 const LINE_BYTES_MAX: usize = 4_096;
@@ -41,7 +42,8 @@ impl LastLines {
 }
 
 /// Logs the lines of one child until it closes its stderr.
-pub(super) async fn log(upstream: Arc<str>, pid: u32, stderr: ChildStderr, last: Arc<LastLines>) {
+pub(super) async fn log(state: Arc<UpstreamState>, pid: u32, stderr: ChildStderr, last: Arc<LastLines>) {
+    let upstream = state.name();
     let mut lines = LineReader::new(stderr, LINE_BYTES_MAX);
     let mut second = interval(Duration::from_secs(1));
     second.set_missed_tick_behavior(MissedTickBehavior::Delay);
@@ -59,6 +61,7 @@ pub(super) async fn log(upstream: Arc<str>, pid: u32, stderr: ChildStderr, last:
             line = lines.next() => {
                 let Some(Line::Whole(line) | Line::TooLong(line)) = line else { return };
                 let line = String::from_utf8_lossy(&line);
+                let line = state.secrets.redact(&line);
                 last.keep(&line);
                 if left == 0 {
                     cut += 1;

@@ -42,9 +42,10 @@ impl Connector for StdioConnector {
         Box::pin(async {
             let options = &self.state.options;
             let started = self.spawner.spawn(options).await?;
+            self.state.secrets.refresh();
             let pid = started.process.pid();
             let last_lines = Arc::new(LastLines::default());
-            let log = stderr::log(self.state.name().into(), pid, started.stderr, last_lines.clone());
+            let log = stderr::log(self.state.clone(), pid, started.stderr, last_lines.clone());
             let (outbox, queue) = mpsc::channel(OUTBOX_MAX);
             let (closed, deaf) = (CancellationToken::new(), CancellationToken::new());
             // Both tasks end with the child's pipes; the writer also with the transport.
