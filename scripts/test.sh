@@ -30,7 +30,8 @@ trap 'rm -r "$out"' EXIT
 code=0
 
 printf '\n== Rust tests\n'
-cargo test --locked --workspace --no-run
+# The programs of the end-to-end tests too: one build keeps all cores busy.
+cargo build --locked --workspace --bins --tests
 # Most tests wait for half of their time.
 export RUST_TEST_THREADS=${RUST_TEST_THREADS:-$((2 * $(nproc)))}
 # A test that cannot run on this machine adds a line to this file.
