@@ -157,6 +157,16 @@ async fn a_truncation_is_over_only_when_it_is_durable() {
 }
 
 #[tokio::test]
+async fn the_removal_of_a_key_is_applied_only_when_it_is_durable() {
+    let disk = Disk::new();
+    let mut machine = disk.machine();
+    disk.faults.fail_sync();
+    machine.apply(stream::iter([Ok((blank(1), None))])).await.expect("other entries need no sync");
+    let payload = EntryPayload::Normal(Command::RemoveKey { name: "ci".to_owned() });
+    machine.apply(stream::iter([Ok((Entry { log_id: log_id(2), payload }, None))])).await.unwrap_err();
+}
+
+#[tokio::test]
 async fn a_log_continues_after_a_crash_between_the_two_writes_of_a_purge() {
     let mut disk = Disk::new();
     let (tell, told) = TypeConfig::oneshot();
