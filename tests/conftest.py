@@ -11,7 +11,7 @@ import pytest
 from node import BINARY, Cluster, Node, need, running
 
 # The longest files start first, so that all workers end at about the same time.
-FIRST = ["quota_model", "docker", "load", "limit", "hostile", "half_broken", "load_balancer", "conformance", "forwarding", "keys", "faults", "session_state", "rolling_restart", "sdk", "quick_start", "removal"]
+FIRST = ["quota_model", "docker", "load", "limit", "failover", "hostile", "half_broken", "load_balancer", "conformance", "forwarding", "keys", "faults", "session_state", "rolling_restart", "sdk", "quick_start", "removal"]
 
 
 def pytest_collection_modifyitems(items):

@@ -51,6 +51,8 @@ pub struct PeerStatus {
     pub voter: bool,
     /// Whether an operator has drained it.
     pub draining: bool,
+    /// Whether the ledger says that it is silent or stops.
+    pub down: bool,
     /// Log entries it is behind; known on the leader only.
     pub lag: Option<u64>,
     /// Milliseconds since it last responded; known on the leader only.
@@ -115,7 +117,7 @@ pub struct ReplicaStatus {
     pub committed: u64,
     /// The last entry applied here.
     pub applied: u64,
-    /// Entries about shares applied here since the start.
+    /// Entries about shares, and about nodes that are up or down, applied here since the start.
     pub share_entries: u64,
     /// The last entry in the newest snapshot.
     pub snapshot: u64,
@@ -166,6 +168,27 @@ impl ReplicaInner {
     /// Whether this node has had recent contact with a leader that has a majority.
     pub(crate) fn hears_majority(&self) -> bool {
         self.leaderless_ms().is_some_and(|ms| ms < millis(self.timing.silence()))
+    }
+
+    /// Whether a majority has confirmed this node's view lately, or the node has only just started.
+    pub fn has_current_view(&self) -> bool {
+        self.leaderless_ms().unwrap_or_else(|| self.clock.uptime_ms()) < millis(self.timing.down_after())
+    }
+
+    /// The members that have not responded to any request for some time (2 s with the default timing). Empty
+    /// unless this node leads a majority.
+    pub fn silent_members(&self) -> Vec<NodeId> {
+        if !self.is_leader() || !self.hears_majority() {
+            return Vec::new();
+        }
+        let (metrics, time, now_ms) = (self.metrics(), self.timing.down_after(), self.clock.uptime_ms());
+        // Responses of Raft may wait for a disk, and a new leader has had none.
+        let is_silent = |node: &NodeId| {
+            *node != self.id()
+                && silent_for(&metrics, *node).is_none_or(|silent| silent >= time)
+                && now_ms.saturating_sub(self.links().responded_ms(*node)) >= millis(time)
+        };
+        self.view().ledger.members().keys().copied().filter(is_silent).collect()
     }
 
     /// State of the replica. Reads sizes from the disk.
@@ -283,6 +306,7 @@ impl ReplicaInner {
                 http_address: member.http_address.clone(),
                 voter: voters.contains(id),
                 draining: member.draining,
+                down: member.down,
                 lag: lag(metrics, *id),
                 last_contact_ms: contact.map(millis),
                 healthy: if is_leader {

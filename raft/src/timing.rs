@@ -52,6 +52,11 @@ impl Timing {
         self.election_max * 2
     }
 
+    /// Time without any response after which a member is down. An election ends within it.
+    pub(crate) fn down_after(&self) -> Duration {
+        self.silence() + self.heartbeat * 4
+    }
+
     /// Time limit of one message with log entries. openraft's own limit is the heartbeat, less than one sync
     /// on a busy disk may take. A missed message only delays the detection of a broken connection.
     pub(crate) fn append(&self) -> Duration {

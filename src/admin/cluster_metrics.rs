@@ -45,6 +45,9 @@ impl Nodes {
                 health: message.health.clone(),
                 not_ready_because: message.not_ready_because.clone(),
                 connections: connections(&message.report),
+                sessions: message.report.total(Metric::SessionsOpen),
+                calls: message.report.total(Metric::CallsInFlight),
+                copies_pending: message.report.total(Metric::SessionCopiesPending),
                 load: load(&message.report),
             });
             Node { member: Member { report, ..member }, message }

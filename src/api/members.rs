@@ -17,6 +17,8 @@ pub struct Member {
     pub state: State,
     /// Whether an operator has drained it.
     pub draining: bool,
+    /// Whether the cluster has recorded it as silent or stopping, so that other nodes serve its sessions.
+    pub down: bool,
     /// Address at which members reach it.
     pub peer: Option<String>,
     /// Address at which clients reach it.
@@ -44,6 +46,12 @@ pub struct MemberReport {
     pub not_ready_because: Vec<String>,
     /// Its open client connections.
     pub connections: u64,
+    /// Its sessions, including those that have moved and still have running calls.
+    pub sessions: u64,
+    /// The calls that run on it.
+    pub calls: u64,
+    /// Sessions whose latest changes no other node has yet.
+    pub copies_pending: u64,
     /// Its load.
     #[serde(flatten)]
     pub load: Load,

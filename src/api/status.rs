@@ -45,8 +45,8 @@ pub struct Status {
     pub term: u64,
     /// The last entry of the log applied on this node.
     pub applied: Option<u64>,
-    /// Entries about shares of the connection limit that this node has applied since its start. The others
-    /// are changes of the group and admin requests.
+    /// Entries about shares of the connection limit, and about nodes that are up or down, that this node has
+    /// applied since its start. The others are changes of the group and admin requests.
     pub share_entries: Option<u64>,
     /// The last committed entry that the node knows.
     pub committed: Option<u64>,

@@ -31,6 +31,7 @@ const STATUS: &str = r#"{
       "role": "voter",
       "state": "draining",
       "draining": true,
+      "down": true,
       "peer": "127.0.0.1:9201",
       "http": "127.0.0.1:8080",
       "healthy": true,
@@ -43,6 +44,9 @@ const STATUS: &str = r#"{
           "stopping"
         ],
         "connections": 1,
+        "sessions": 2,
+        "calls": 1,
+        "copies_pending": 0,
         "messages_per_second": 0.25,
         "p99_ms": null
       }
@@ -52,6 +56,7 @@ const STATUS: &str = r#"{
       "role": "learner",
       "state": "unreachable",
       "draining": false,
+      "down": false,
       "peer": "127.0.0.1:9202",
       "http": "127.0.0.1:8081",
       "healthy": null,

@@ -9,23 +9,36 @@ use serde_json::{Value, json};
 
 use crate::api::{Drain, Reload, Reloaded, Remove, Transfer};
 
-use super::args::{AdminArgs, ReloadArgs, RemoveArgs, TargetArgs, TransferArgs};
+use super::args::{AdminArgs, DrainArgs, ReloadArgs, RemoveArgs, TargetArgs, TransferArgs};
 use super::client::{self, Candidate};
 use super::error::CliError;
 use super::paint::printable;
-use super::status::{not_a_node, page};
+use super::status::{not_a_node, page, until_empty};
 
-pub(super) async fn drain(args: &TargetArgs, draining: bool) -> Result<String, CliError> {
-    let body = json!(Drain { node: args.id, draining });
-    let done = if draining {
-        format!(
-            "node {0} is draining: it refuses new clients and serves the ones it has. To see how many are \
-             left: erlmcp-node status --id {0}. To undo: erlmcp-node undrain --id {0}\n",
-            args.id
-        )
-    } else {
-        format!("node {} is back in service\n", args.id)
+pub(super) async fn drain(DrainArgs { target, wait }: &DrainArgs) -> Result<String, CliError> {
+    let id = target.id;
+    let now = match wait {
+        Some(_) => "is drained and empty: it has no sessions and no calls".to_owned(),
+        None => format!(
+            "is draining: its sessions move to other nodes, and it refuses new clients. To wait until it is \
+             empty: erlmcp-node drain --id {id} --wait"
+        ),
     };
+    let done =
+        set_draining(target, true, format!("node {id} {now}. To undo: erlmcp-node undrain --id {id}\n"))
+            .await?;
+    if let Some(seconds) = wait {
+        until_empty(&client::for_action(&target.operate, Some(id))?, id, *seconds).await?;
+    }
+    Ok(done)
+}
+
+pub(super) async fn undrain(args: &TargetArgs) -> Result<String, CliError> {
+    set_draining(args, false, format!("node {} is back in service\n", args.id)).await
+}
+
+async fn set_draining(args: &TargetArgs, draining: bool, done: String) -> Result<String, CliError> {
+    let body = json!(Drain { node: args.id, draining });
     let candidates = client::for_action(&args.operate, Some(args.id))?;
     act(&args.operate, &candidates, "/cluster/drain", &body, |_, _: Value| done).await
 }

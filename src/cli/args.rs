@@ -46,9 +46,11 @@ pub(super) enum Command {
     /// List the nodes of the cluster
     #[command(after_help = "Example: erlmcp-node members --json")]
     Members(ClientArgs),
-    /// Take a node out of service: it keeps its clients and refuses new ones
-    #[command(after_help = "Example: erlmcp-node drain --id 2")]
-    Drain(TargetArgs),
+    /// Take a node out of service: its sessions move to other nodes, and it refuses new clients
+    #[command(after_help = "Example: erlmcp-node drain --id 2 --wait\n\
+        Running calls end where they run. Sessions on WebSocket, TCP and HTTP with SSE stay until their \
+        connections close.")]
+    Drain(DrainArgs),
     /// Put a drained node back into service
     #[command(after_help = "Example: erlmcp-node undrain --id 2")]
     Undrain(TargetArgs),
@@ -221,6 +223,15 @@ pub(super) struct TargetArgs {
     pub(super) id: u64,
     #[command(flatten)]
     pub(super) operate: AdminArgs,
+}
+
+#[derive(Args, Debug)]
+pub(super) struct DrainArgs {
+    #[command(flatten)]
+    pub(super) target: TargetArgs,
+    /// Wait until the node has no sessions and no calls [default: 600]
+    #[arg(long, value_name = "SECONDS", num_args = 0..=1, default_missing_value = "600")]
+    pub(super) wait: Option<u32>,
 }
 
 #[derive(Args, Debug)]

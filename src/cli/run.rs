@@ -51,8 +51,8 @@ fn call_node(command: &Command) -> Result<String, CliError> {
         match command {
             Command::Status(args) => status::status(args).await,
             Command::Members(args) => status::members(args).await,
-            Command::Drain(args) => admin::drain(args, true).await,
-            Command::Undrain(args) => admin::drain(args, false).await,
+            Command::Drain(args) => admin::drain(args).await,
+            Command::Undrain(args) => admin::undrain(args).await,
             Command::Remove(args) => admin::remove(args).await,
             Command::TransferLeader(args) => admin::transfer(args).await,
             Command::Reload(args) => admin::reload(args).await,

@@ -1,17 +1,18 @@
 //! Connects the pipeline with the peer port: requests that this node forwards, and those that it serves for
 //! other nodes.
 
-use std::sync::{Arc, OnceLock};
+use std::sync::Arc;
 use std::time::Duration;
 
 use erlmcp_peer::{ClusterSecret, PeerClient, PeerRoutes, StreamPool, StreamService};
 use erlmcp_raft::ReplicaHandle;
 use tokio::runtime::Handle;
+use tokio::sync::SetOnce;
 use tokio_util::task::TaskTracker;
 
 use crate::config::Sections;
 use crate::mcp::RequestStates;
-use crate::pipeline::Homes;
+use crate::pipeline::{COPIES_BYTES_MAX, Homes};
 use crate::session::SessionIds;
 use crate::transport::HttpService;
 
@@ -27,12 +28,12 @@ pub(crate) struct Forwarding {
     pub(crate) states: RequestStates,
     /// Name its sessions.
     pub(crate) session_ids: SessionIds,
-    service: Arc<OnceLock<Arc<HttpService>>>,
+    service: Arc<SetOnce<Arc<HttpService>>>,
     serving: TaskTracker,
 }
 
 impl Forwarding {
-    /// For the node with this id. It serves nothing before [`Forwarding::serve`].
+    /// For the node with this id. Requests wait for [`Forwarding::serve`].
     pub(crate) fn new(secret: &ClusterSecret, node_id: u64) -> Forwarding {
         Forwarding {
             states: RequestStates::new(&secret.derive("waiting calls"), node_id),
@@ -62,13 +63,12 @@ impl Forwarding {
         routes.streams(StreamService {
             runtime: Handle::current(),
             ping_time: Duration::from_millis(config.peer.ping_timeout_ms),
-            bytes_max: config.http.body_bytes_max + ESCAPED_BYTES * config.http.header_bytes_max + REST_BYTES,
+            bytes_max: COPIES_BYTES_MAX
+                .max(config.http.body_bytes_max + ESCAPED_BYTES * config.http.header_bytes_max + REST_BYTES),
             serve: Arc::new(move |request, writer| {
-                let (service, serving) = (service.get().cloned(), serving.token());
+                let (service, serving) = (service.clone(), serving.token());
                 Box::pin(async move {
-                    if let Some(service) = service {
-                        service.serve_forwarded(request, writer).await;
-                    }
+                    service.wait().await.serve_forwarded(request, writer).await;
                     drop(serving);
                 })
             }),

@@ -5,5 +5,6 @@ pub(crate) mod drain;
 pub(crate) mod forwarding;
 pub(crate) mod leader_log;
 pub(crate) mod metrics_sync;
+pub(crate) mod presence;
 pub mod quota;
 pub(crate) mod reconciler;

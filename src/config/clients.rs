@@ -162,15 +162,21 @@ section! {
     /// Sessions of clients with protocol revisions up to 2025-11-25.
     Session: Default = "session";
 
-    /// A session without requests ends after this time. An open stream keeps it alive.
+    /// A session without requests and open streams frees its memory after this time, and ends its sessions at
+    /// upstreams. Its next request rebuilds it.
     idle_s: u64 = 1800, 1..=604_800, "seconds";
+    /// A session id is valid for this time after `initialize`. Then its client gets status 404.
+    max_age_s: u64 = 2_592_000, 1..=315_360_000, "seconds";
+    /// Interval at which changes of sessions are copied to another node. A crash loses the changes since then.
+    sync_interval_ms: u64 = 1000, 10..=600_000, "milliseconds";
     /// Sessions of this node. Sessions use memory even without a connection.
     per_node_max: u32 = 100_000, 1..=10_000_000, "sessions";
     /// Sessions of one user on this node. Clients without credentials have only the limit per_node_max.
     per_principal_max: u32 = 10_000, 1..=10_000_000, "sessions";
     /// Memory limit for all sessions: client descriptions, subscriptions and stored events. If it is
     /// exceeded, the client that uses most loses stored notifications, then results, then its longest idle
-    /// session. With little memory, the node lowers this value to an eighth of it.
+    /// session. Copies of sessions get another quarter of this. With little memory, the node lowers this value
+    /// to an eighth of it.
     bytes_max: usize = 134_217_728, 65_536..=1_099_511_627_776, "bytes";
     /// Memory limit for all listening streams of modern clients (subscriptions/listen), about 2 KB each. If
     /// it is exceeded, the client that uses most loses its oldest stream. With little memory, the node lowers

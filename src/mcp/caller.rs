@@ -1,14 +1,29 @@
 //! Sender of a request, as far as providers need to know.
 
+use std::collections::BTreeMap;
 use std::net::IpAddr;
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock};
 
 use bytes::Bytes;
+use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 use tokio_util::sync::CancellationToken;
 
-use super::{Era, LogLevel, Method, RawJson, RawObject, RpcError, ServerRequests, Version};
+use super::{Era, LogLevel, Method, RawJson, RawObject, RpcError, ServerRequests, Version, raw};
 use crate::auth::{ClientKey, Principal};
+
+/// The capabilities for server requests, and their members. Each has its bit in session ids, so the order is
+/// fixed.
+const FLAGS: [(&str, Option<&str>); 8] = [
+    ("elicitation", None),
+    ("elicitation", Some("form")),
+    ("elicitation", Some("url")),
+    ("sampling", None),
+    ("sampling", Some("tools")),
+    ("sampling", Some("context")),
+    ("roots", None),
+    ("roots", Some("listChanged")),
+];
 
 /// The sender of one request.
 #[derive(Clone)]
@@ -73,6 +88,47 @@ pub trait SessionPort: Send + Sync {
     fn subscribes(&self, _uri: &str) -> bool {
         false
     }
+    /// Whether another node serves it now, so that its sessions at upstreams must not be ended.
+    fn has_moved(&self) -> bool {
+        false
+    }
+    /// What it has at `upstream`.
+    fn at_upstream(&self, _upstream: &str) -> UpstreamSession {
+        UpstreamSession::default()
+    }
+    /// Records what it has at `upstream`, for the node that takes it over.
+    fn change_at_upstream(&self, _upstream: &str, _change: &dyn Fn(&mut UpstreamSession)) {}
+}
+
+/// What a legacy session has at one upstream.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct UpstreamSession {
+    /// `None` unless another node could continue it.
+    pub handle: Option<SessionHandle>,
+    /// The upstream keeps state for the session, so its client must be told of a loss.
+    pub has_state: bool,
+    /// It is from before the session moved or was rebuilt, and no connection of this node has it yet.
+    #[serde(skip)]
+    pub is_inherited: bool,
+}
+
+/// Everything that continues a session at an HTTP upstream.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct SessionHandle {
+    /// Its `Mcp-Session-Id`.
+    pub id: String,
+    /// The revision agreed on.
+    pub version: String,
+    /// By name. A load balancer of the upstream may find the session by them.
+    pub cookies: BTreeMap<String, String>,
+}
+
+impl SessionHandle {
+    /// Bytes of its texts.
+    #[must_use]
+    pub fn bytes(&self) -> usize {
+        self.id.len() + self.cookies.iter().map(|(name, value)| name.len() + value.len()).sum::<usize>()
+    }
 }
 
 /// The client's declared capabilities.
@@ -90,6 +146,44 @@ impl ClientCapabilities {
         value.to_object().map(|members| ClientCapabilities { members }).map_err(|error| {
             RpcError::invalid_params(format!("client capabilities: {error}")).with_status(400)
         })
+    }
+
+    /// One bit for each kind of server request that the client takes.
+    #[must_use]
+    pub fn flags(&self) -> u8 {
+        let has = |(name, member): &(&str, Option<&str>)| match (member, self.members.object(name)) {
+            (Some(member), Some(members)) => members.present(member).is_some_and(|it| it.get() != "false"),
+            (Some(_), None) => false,
+            (None, _) => self.has(name),
+        };
+        FLAGS.iter().rev().fold(0, |flags, flag| flags << 1 | u8::from(has(flag)))
+    }
+
+    /// The least capabilities with these [`ClientCapabilities::flags`]. All sessions share them.
+    #[must_use]
+    pub fn of_flags(flags: u8) -> &'static Arc<ClientCapabilities> {
+        static SHARED: [OnceLock<Arc<ClientCapabilities>>; 256] = [const { OnceLock::new() }; 256];
+        SHARED[usize::from(flags)].get_or_init(|| {
+            let mut members = RawObject::new();
+            for (_, (name, member)) in FLAGS.iter().enumerate().filter(|(bit, _)| flags >> bit & 1 == 1) {
+                let mut under = members.object(name).unwrap_or_default();
+                if let Some(member) = member {
+                    under.set(member, if *name == "roots" { raw(&true) } else { RawObject::new().to_raw() });
+                }
+                members.set(name, under.to_raw());
+            }
+            Arc::new(ClientCapabilities { members })
+        })
+    }
+
+    /// The shared capabilities if its flags say all, and otherwise itself.
+    #[must_use]
+    pub fn shared(self) -> Arc<ClientCapabilities> {
+        let shared = ClientCapabilities::of_flags(self.flags());
+        // It has all members of the shared ones, so it has no others if its text is no longer.
+        let length =
+            |of: &ClientCapabilities| of.to_raw().get().split_ascii_whitespace().map(str::len).sum::<usize>();
+        if length(&self) == length(shared) { shared.clone() } else { Arc::new(self) }
     }
 
     /// Bytes that it takes beside its text.

@@ -28,7 +28,7 @@ mod scan;
 mod spelling;
 mod task;
 
-pub use caller::{Caller, ClientCapabilities, SessionPort};
+pub use caller::{Caller, ClientCapabilities, SessionHandle, SessionPort, UpstreamSession};
 pub use catalog::{Catalog, Item, List, ListKind, ServerCapabilities};
 pub use digest::JsonDigest;
 pub use encode::{

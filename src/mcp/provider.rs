@@ -8,6 +8,7 @@ use tokio::sync::{broadcast, watch};
 
 use super::{
     Caller, Catalog, Era, ListKind, Method, Notification, RawJson, RawObject, Request, Responder, RpcError,
+    SessionPort,
 };
 use crate::auth::Principal;
 
@@ -128,6 +129,12 @@ pub trait Provider: Send + Sync + 'static {
 
     /// Keys or endpoints were removed: free what belongs to principals that `exists` denies. Must not wait.
     fn retain_principals(&self, _exists: &dyn Fn(&Principal) -> bool) {}
+
+    /// Another node serves a legacy session from now on. Its running calls go on here. Must not wait.
+    fn session_moved(&self, _session_key: &str) {}
+
+    /// A legacy session is about to end: end what it has inherited and not used. Must not wait.
+    fn end_inherited(&self, _: &dyn SessionPort) {}
 
     /// A legacy session ended: free its resources. Must not wait.
     fn session_ended(&self, session_key: &str);

@@ -10,6 +10,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 
 use bytes::Bytes;
 use parking_lot::Mutex;
+use smol_str::SmolStr;
 use tokio::sync::{Notify, oneshot};
 use tokio_util::sync::CancellationToken;
 
@@ -312,7 +313,7 @@ type ClientResult = Result<RawJson, RawJson>;
 #[derive(Debug)]
 pub struct ServerRequests {
     /// Starts the ids, so that two nodes never mint the same one for a session.
-    prefix: String,
+    prefix: SmolStr,
     next: AtomicU64,
     open: Mutex<HashMap<Id, oneshot::Sender<ClientResult>>>,
 }
@@ -321,7 +322,7 @@ impl ServerRequests {
     /// No open server request; `prefix` starts every id.
     #[must_use]
     pub fn new(prefix: &str) -> ServerRequests {
-        ServerRequests { prefix: prefix.to_owned(), next: AtomicU64::new(1), open: Mutex::default() }
+        ServerRequests { prefix: prefix.into(), next: AtomicU64::new(1), open: Mutex::default() }
     }
 
     /// Passes a client's response to the code that waits for it; false if there is none (late, unknown or

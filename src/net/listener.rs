@@ -47,7 +47,7 @@ const BLOCKED_MAX: u32 = 16;
 const LOOK_MS: u64 = 1_000;
 /// A draining node closes its connections in groups. Number of groups per second.
 const TICKS_PER_S: u32 = 100;
-/// Time for the last refused clients to be told once the port is closed.
+/// Time for the last refused clients to be told once the port is closed, if the drain has no more.
 const CLOSE_TIME: Duration = Duration::from_millis(100);
 
 /// A connection's part in the count of its address, if that has a limit. It is boxed, so that the task of a
@@ -216,7 +216,8 @@ impl Clients {
         };
         tokio::join!(accepting, ending);
         self.refused.close();
-        let _ = tokio::time::timeout(CLOSE_TIME, self.refused.wait()).await;
+        // Requests that a stopping node forwards are among them.
+        let _ = tokio::time::timeout(CLOSE_TIME.max(self.drain_time), self.refused.wait()).await;
     }
 
     /// Closes connections that are idle, and those whose share has ended. Never returns.

@@ -4,10 +4,12 @@ use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use erlmcp_peer::ClusterSecret;
-use erlmcp_quota::Settings;
+use erlmcp_quota::{Readiness as ShareReadiness, Settings};
 use erlmcp_raft::{NodeIdentity, Replica};
 use futures_util::FutureExt;
+use futures_util::future::OptionFuture;
 use parking_lot::Mutex;
+use tokio::net::TcpListener;
 use tokio::runtime::{Builder, Handle, Runtime};
 use tokio::sync::watch;
 use tokio::task::JoinSet;
@@ -24,6 +26,7 @@ use crate::admin::{Admin, AdminToken, NodeState, Readiness, ReloadHandle, Reload
 use crate::admission::{Gate, SharedBudget};
 use crate::cluster::config_drift::ConfigDrift;
 use crate::cluster::forwarding::Forwarding;
+use crate::cluster::presence::Presence;
 use crate::cluster::quota::{GuaranteeFile, ShareKeeper, ShareOptions};
 use crate::cluster::reconciler::{self, Reconciler};
 use crate::cluster::{drain, leader_log, metrics_sync};
@@ -47,6 +50,10 @@ const BLOCKING_THREADS: usize = 256;
 const REFUSED_MAX: usize = 256;
 /// Interval of the samples for rates.
 const SAMPLE_INTERVAL: Duration = Duration::from_secs(1);
+/// Longest time for which clients of a restarted node wait in the backlog until it has its share.
+const SHARE_TIME: Duration = Duration::from_secs(2);
+/// Interval at which that is checked.
+const SHARE_INTERVAL: Duration = Duration::from_millis(10);
 
 /// Runs the node until a signal ends it.
 ///
@@ -114,13 +121,14 @@ async fn run_node(launch: Launch, bound: Bound, control: &Handle) -> Result<(), 
         forwarding: forwarding.clone(),
         control: control.clone(),
     };
-    let reloader = serve(&launch, bound.ports, &mut tasks, &ending, components);
+    let (reloader, presence) = serve(&launch, bound.ports, &mut tasks, &ending, components);
     let beside = async { tokio::join!(following, comparing, watching, telling, at_hangups(hints, reloader)) };
     tasks.spawn(ending.drain.clone().run_until_cancelled_owned(beside).map(|_| ()));
     tracing::info!(node = config.node_id, http = %config.http_listen, peers = %config.peer_listen, "started");
 
     let outcome = stop::wait(&mut signals, replica.fatal()).await;
     ending.state.stop();
+    presence.update();
     let in_order = async {
         if let Ok(signal) = &outcome {
             tracing::info!(signal, "stopping; a second signal stops at once");
@@ -133,6 +141,7 @@ async fn run_node(launch: Launch, bound: Bound, control: &Handle) -> Result<(), 
         ending.drained.cancelled().await;
         let calls = upstreams.suspended_calls_ended().then(|()| forwarding.served());
         let _ = tokio::time::timeout_at(deadline, calls).await;
+        presence.leave().await;
         // Only now, when no connection is open.
         tokio::join!(upstreams.stop(), share.given_back(), telemetry.stop());
     };
@@ -141,7 +150,7 @@ async fn run_node(launch: Launch, bound: Bound, control: &Handle) -> Result<(), 
             spawn_on(control, replica.stop()).await??;
             // Last of all: until then balancers and orchestrators are answered.
             ending.close.cancel();
-            while tasks.join_next().await.is_some() {}
+            stop::join(tasks, &mut signals).await;
         }
         signal = signals.next() => {
             tracing::warn!(signal, "stopping at once");
@@ -182,7 +191,7 @@ fn serve(
     tasks: &mut JoinSet<()>,
     ending: &Ending,
     components: Components,
-) -> ReloadHandle {
+) -> (ReloadHandle, Arc<Presence>) {
     let config = &launch.config;
     let providers = reconciler::providers(config, &components.source);
     let (recorder, gate) = (components.source.recorder.clone(), components.source.gate.clone());
@@ -217,6 +226,9 @@ fn serve(
             components.forwarding.homes(components.source.replica.clone(), components.source.links.clone()),
         ),
     });
+    let has_others = !components.source.replica.others().is_empty();
+    let presence = Presence::new(components.source.replica.clone(), pipeline.clone(), ending.state.clone());
+    tasks.spawn_on(presence.clone().run(ending.close.clone()), &components.control);
     let rates = pipeline.rates();
     let edge = HttpService::new(pipeline, components.service.clone(), config.http_listen);
     components.forwarding.serve(edge.clone());
@@ -240,18 +252,30 @@ fn serve(
     let routes = (Some(edge.clone()), edge.routes().merge(admin));
     let http = HttpProtocol::new(routes, &components.service, ending, rates.clone(), tls());
     let lines = LineProtocol::new(edge, http.clone());
+    let awaited = has_others.then(|| gate.clone());
     let options = ListenerOptions { gate, recorder, rates, refused_max: REFUSED_MAX, ending: ending.clone() };
     let clients = Clients::new(&components.service, options);
-    tasks.spawn(async move {
-        let by_http = clients.accept(Listener::Tcp(ports.http), http);
-        let by_tcp = async {
-            if let Some(port) = ports.tcp {
-                clients.accept(Listener::Tcp(port), lines).await;
-            }
-        };
-        clients.serve(async { _ = tokio::join!(by_http, by_tcp) }).await;
-    });
-    reloader
+    tasks.spawn(accept(clients, (ports.http, http), ports.tcp.map(|port| (port, lines)), awaited));
+    (reloader, presence)
+}
+
+/// Serves clients on their ports. A node that was a member before first waits for its share at `gate`: a load
+/// balancer without health checks sends clients as soon as the port is open, and a refusal would end many of them.
+async fn accept(
+    clients: Arc<Clients>,
+    (port, http): (TcpListener, Arc<HttpProtocol>),
+    lines: Option<(TcpListener, Arc<LineProtocol>)>,
+    gate: Option<Gate>,
+) {
+    let waiting = async {
+        while gate.as_ref().is_some_and(|gate| gate.readiness() == ShareReadiness::NoShare) {
+            tokio::time::sleep(SHARE_INTERVAL).await;
+        }
+    };
+    let _ = tokio::time::timeout(SHARE_TIME, waiting).await;
+    let by_http = clients.accept(Listener::Tcp(port), http);
+    let by_tcp = OptionFuture::from(lines.map(|(port, lines)| clients.accept(Listener::Tcp(port), lines)));
+    clients.serve(async { _ = tokio::join!(by_http, by_tcp) }).await;
 }
 
 /// The keys and roles that the node has on its disk, so that it serves no client without them.

@@ -4,6 +4,7 @@ use std::future::Future;
 
 use erlmcp_raft::Fatal;
 use tokio::signal::unix::{Signal, SignalKind, signal};
+use tokio::task::JoinSet;
 
 use super::error::NodeError;
 
@@ -75,5 +76,13 @@ pub(super) async fn wait(
     tokio::select! {
         name = signals.next() => Ok(name),
         cause = fatal => Err(NodeError::Fatal(cause)),
+    }
+}
+
+/// Waits for the last `tasks`, or for another signal.
+pub(super) async fn join(mut tasks: JoinSet<()>, signals: &mut Signals) {
+    tokio::select! {
+        () = async { while tasks.join_next().await.is_some() {} } => {}
+        signal = signals.next() => tracing::warn!(signal, "stopping at once"),
     }
 }

@@ -14,7 +14,7 @@ use serde_json::json;
 use super::context::Inbound;
 use super::forwarded::Entry;
 use super::parse::Parsed;
-use super::{Pipeline, Rejected, Reply, bounds, peek};
+use super::{Home, Pipeline, Rejected, Reply, bounds, peek};
 use crate::admission::{ClientRates, TooFast};
 use crate::auth::Client;
 use crate::mcp::refusal::Refusal;
@@ -126,7 +126,7 @@ impl Pipeline {
         &self,
         admission: Admission,
         parsed: &Parsed,
-        home: Option<u64>,
+        home: Option<Home>,
         from: &Inbound<'_>,
     ) -> Result<(), Rejected> {
         // Transports authenticate. This check holds also for one that would forget to.

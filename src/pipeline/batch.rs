@@ -45,7 +45,7 @@ impl Pipeline {
         }
         match self.session(from) {
             Ok(session) if session.params().version.as_str() <= LAST_REVISION => {}
-            Err(unknown) if unknown.status == 404 && from.has_headers() => return Err(unknown.into()),
+            Err(unknown) if unknown.status != 400 && from.has_headers() => return Err(unknown.into()),
             _ => return Ok(None),
         }
         let members = split(frame)?;
@@ -67,7 +67,11 @@ impl Pipeline {
         let bytes = &AtomicUsize::new(0);
         let responses = members.into_iter().enumerate().map(|(index, Member { frame, id })| async move {
             let from = &Inbound { index, ..from.inbound() };
-            let response = match self.run(frame, from).await {
+            let reply = match self.run(frame, from).await {
+                Reply::Later(_, forwarded) => forwarded.await,
+                reply => reply,
+            };
+            let response = match reply {
                 Reply::Events(events) => events.result().await.body,
                 Reply::Response(outcome) if is_used_up(outcome.error_code) => delayed(outcome.body).await,
                 Reply::Response(outcome) | Reply::Opened(outcome, _) => outcome.body,

@@ -177,9 +177,13 @@ pub(super) fn notify_subscribers(pipeline: &Pipeline, uri: &str, changed: Option
     if sessions.is_empty() {
         return;
     }
-    let params = RawObject::one("uri", uri).to_raw();
-    let message = encode_notification(&Method::ResourceUpdated, Some(&params));
+    let message = updated(uri);
     sessions.iter().for_each(|session| session.push_level(message.clone()));
+}
+
+/// The notification that the resource `uri` has changed.
+pub(super) fn updated(uri: &str) -> Bytes {
+    encode_notification(&Method::ResourceUpdated, Some(&RawObject::one("uri", uri).to_raw()))
 }
 
 /// Frees memory while sessions keep too many bytes together. What was delivered goes first. Then the client
@@ -208,6 +212,7 @@ async fn every_second(pipeline: Arc<Pipeline>) {
         let snapshot = pipeline.snapshot();
         snapshot.rates.iter().for_each(|rates| rates.clean());
         snapshot.access.expire();
+        pipeline.forget_moved(clock::monotonic_ms());
         let memory = &pipeline.memory;
         let used = [
             ("requests", memory.requests.used()),
@@ -228,14 +233,14 @@ async fn sweeps(pipeline: Arc<Pipeline>) {
 }
 
 impl Pipeline {
-    /// Ends the sessions that are idle at `now_ms`, and frees their resources everywhere.
+    /// Frees the sessions that are idle at `now_ms` or too old, and the copies of the latter.
     pub async fn sweep(&self, now_ms: u64) {
         let mut part = 0;
-        while let Some(ended) = self.sessions.sweep(part, now_ms) {
-            self.recorder.sessions_ended(ended.len());
-            ended.iter().for_each(|session| self.routes().session_ended(session.id()));
+        while let Some(sessions) = self.sessions.part(part) {
+            sessions.iter().filter(|it| self.sessions.is_due(it, now_ms)).for_each(|it| self.shelve(it));
             part += 1;
             tokio::task::yield_now().await;
         }
+        self.sessions.copies().expire(self.sessions.oldest_unix_ms());
     }
 }

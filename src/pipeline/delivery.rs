@@ -12,20 +12,24 @@ use std::time::Duration;
 use bytes::Bytes;
 use futures_util::stream::{self, Stream};
 use serde::{Deserialize, Serialize};
+use smol_str::{SmolStr, ToSmolStr as _};
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::AbortOnDropHandle;
 
 use super::listen::Listening;
 use super::{EncodedResponse, OutputQueue, PendingCall, Pipeline, Rejected, RequestContext, StreamItem};
-use crate::mcp::{Id, Outbound, Request, RpcError, Version};
-use crate::session::{EventId, LoggedEvent, OWN_STREAM, Reader, Session};
+use crate::mcp::{Id, Outbound, Request, RpcError, SessionPort as _, Version, encode_error};
+use crate::session::{EventId, LoggedEvent, OWN_STREAM, Reader, Session, WireEventId};
+use crate::util::clock;
 use crate::util::timer::Deadline;
 
 /// The first revision whose clients accept an event without data as a starting point.
 const PRIMED_SINCE: &str = "2025-11-25";
 /// Time that a client waits before it reconnects a stream, in milliseconds. Longer than an election, because
 /// clients give up after two attempts.
-const SSE_RETRY_MS: u64 = 3_000;
+pub(super) const SSE_RETRY_MS: u64 = 3_000;
+/// The same if another node serves the stream at once: shortest time, and the span over which clients spread.
+const MOVED_RETRY_MS: (u64, u64) = (100, 800);
 
 /// One event of a stream.
 #[derive(Debug, Serialize, Deserialize)]
@@ -34,7 +38,7 @@ pub enum StreamEvent {
     /// client does not know that yet.
     Message {
         /// Position, on a stream that can be resumed.
-        id: Option<EventId>,
+        id: Option<SmolStr>,
         /// Milliseconds.
         retry_ms: Option<u64>,
         /// The message, encoded. Between nodes it is the body of the frame.
@@ -42,7 +46,7 @@ pub enum StreamEvent {
         message: Bytes,
     },
     /// A position from which the client could continue, and the pause before it does, in milliseconds.
-    Start(EventId, u64),
+    Start(SmolStr, u64),
     /// The end of the connection, not of the stream: the client reconnects after so many milliseconds.
     Pause(u64),
 }
@@ -97,8 +101,8 @@ enum EventSource {
     Legacy(Unbroken),
     Session(LogReader),
     Listen(Box<Listening>),
-    /// Only the pause before the client tries again.
-    Retry,
+    /// One event, and no more.
+    Single(Box<StreamEvent>),
     Over,
 }
 
@@ -153,22 +157,33 @@ impl Pipeline {
         Events { source, soon: Duration::ZERO, id: None }
     }
 
-    /// The session's own stream, or the rest of the one that broke off after the event `last_event_id`.
+    /// The session's own stream, or the rest of the one that broke off after the event `last_event_id`. If that
+    /// rest is lost, its request gets an error.
     ///
     /// # Errors
-    /// The session does not exist, or the events after `last_event_id` are no longer stored.
+    /// The session does not exist, or `last_event_id` is no event id.
     pub fn open_stream(
         &self,
         from: &RequestContext,
         last_event_id: Option<&str>,
     ) -> Result<Events, Rejected> {
-        let session = self.session(from)?;
+        let session = match self.session(from) {
+            Err(error) if !self.names_session(from) => return Err(error.into()),
+            session => session.ok(),
+        };
         let after = last_event_id.filter(|text| !text.is_empty()).map(|text| {
-            text.parse::<EventId>()
+            text.parse::<WireEventId>()
                 .map_err(|()| RpcError::invalid_request("Last-Event-ID is not an event id of this server"))
         });
-        let reader =
-            session.read(after.transpose()?).map_err(|gone| RpcError::invalid_request(gone.to_string()))?;
+        let after = after.transpose()?;
+        let reader = session.and_then(|session| match &after {
+            Some(after) if after.origin == session.origin() => session.read(Some(after.event)).ok(),
+            Some(WireEventId { request: Some(_), .. }) => None,
+            _ => session.read(None).ok(),
+        });
+        let Some(reader) = reader else {
+            return Ok(after.and_then(Events::lost).unwrap_or_else(|| Events::retry(SSE_RETRY_MS)));
+        };
         let drain = (reader.stream() == OWN_STREAM).then(|| self.stop.clone());
         Ok(Events {
             source: EventSource::Session(LogReader::new(reader, drain)),
@@ -196,14 +211,19 @@ impl Pipeline {
         }))
     }
 
-    /// Ends the session that the sender names.
+    /// Ends the session of a connection.
     ///
     /// # Errors
     /// The session does not exist.
-    pub fn end_session(self: &Arc<Self>, from: &RequestContext) -> Result<(), Rejected> {
+    pub fn end_session(&self, from: &RequestContext) -> Result<(), Rejected> {
         self.end(&self.session(from)?);
         Ok(())
     }
+}
+
+/// The pause before a client opens its stream again at another node, in milliseconds.
+pub(super) fn moved_retry_ms() -> u64 {
+    MOVED_RETRY_MS.0 + clock::monotonic_us() % MOVED_RETRY_MS.1
 }
 
 impl From<Listening> for Events {
@@ -223,15 +243,30 @@ impl Events {
     }
 
     /// A stream that ends at once, and tells its client when to open it again.
-    pub(super) fn retry() -> Events {
-        Events { source: EventSource::Retry, soon: Duration::ZERO, id: None }
+    pub(super) fn retry(retry_ms: u64) -> Events {
+        Events::single(StreamEvent::Pause(retry_ms))
+    }
+
+    /// The rest of a stream that no node has any more, `after` this event; `None` unless it is that of a request.
+    pub(super) fn lost(after: WireEventId) -> Option<Events> {
+        let node = after.origin.node;
+        let text = format!(
+            "node {node}, which ran this request, has stopped or lost its response; the request may have run"
+        );
+        let error =
+            RpcError::internal(text).with_data(&serde_json::json!({ "node": node, "mayHaveRun": true }));
+        Some(Events::single(StreamEvent::plain(encode_error(&after.request?, &error))))
+    }
+
+    fn single(event: StreamEvent) -> Events {
+        Events { source: EventSource::Single(Box::new(event)), soon: Duration::ZERO, id: None }
     }
 
     /// The request whose response ends a stream that its session stores.
     #[must_use]
     pub fn stored_request(&self) -> Option<Id> {
         let EventSource::Session(LogReader { reader, .. }) = &self.source else { return None };
-        reader.session().request_of(reader.stream())
+        reader.request().cloned()
     }
 
     /// The call, unless its messages take another way.
@@ -242,7 +277,7 @@ impl Events {
             EventSource::Running { .. }
             | EventSource::Session(_)
             | EventSource::Listen(_)
-            | EventSource::Retry
+            | EventSource::Single(_)
             | EventSource::Over => None,
         }
     }
@@ -338,9 +373,10 @@ impl Events {
         loop {
             let item = match &mut self.source {
                 EventSource::Running { output, .. } => return poll_fn(|cx| output.poll_pop(cx)).await,
-                EventSource::Retry => {
+                EventSource::Single(event) => {
+                    let event = std::mem::replace(&mut **event, StreamEvent::Pause(0));
                     self.finish();
-                    return Some(StreamEvent::Pause(SSE_RETRY_MS));
+                    return Some(event);
                 }
                 EventSource::Session(log) => return log.next().await,
                 EventSource::Listen(listening) => return listening.next().await.map(StreamEvent::plain),
@@ -427,9 +463,14 @@ impl LogReader {
         LogReader { reader, is_new: is_primed, is_told: is_primed, drain }
     }
 
+    fn wire_id(&self, event: EventId) -> SmolStr {
+        let request = self.reader.request().cloned();
+        WireEventId { origin: self.reader.session().origin(), event, request }.to_smolstr()
+    }
+
     async fn next(&mut self) -> Option<StreamEvent> {
         if std::mem::take(&mut self.is_new) {
-            return Some(StreamEvent::Start(self.reader.start(), SSE_RETRY_MS));
+            return Some(StreamEvent::Start(self.wire_id(self.reader.start()), SSE_RETRY_MS));
         }
         let drained = async {
             match &self.drain {
@@ -439,12 +480,16 @@ impl LogReader {
         };
         let next = tokio::select! {
             next = self.reader.next() => next,
-            () = drained => return None,
+            () = drained => None,
         };
-        Some(match next? {
+        let Some(next) = next else {
+            let has_moved = self.drain.take().is_some() && self.reader.session().has_moved();
+            return has_moved.then(|| StreamEvent::Pause(moved_retry_ms()));
+        };
+        Some(match next {
             (id, LoggedEvent::Message(message)) => {
                 let retry_ms = (!std::mem::replace(&mut self.is_told, true)).then_some(SSE_RETRY_MS);
-                StreamEvent::Message { id: Some(id), retry_ms, message }
+                StreamEvent::Message { id: Some(self.wire_id(id)), retry_ms, message }
             }
             (_, LoggedEvent::CloseStream(0)) => StreamEvent::Pause(SSE_RETRY_MS),
             (_, LoggedEvent::CloseStream(retry_ms)) => StreamEvent::Pause(retry_ms),

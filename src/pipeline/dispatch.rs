@@ -41,7 +41,12 @@ impl Pipeline {
                 Ok(Reply::Response(EncodedResponse::result(&request.id, &RawObject::new().to_raw())))
             }
             (Message::Notification(notification), _, session) => {
-                session.inspect(|session| super::legacy::on_notification(&notification, session, &permitted));
+                session
+                    .as_ref()
+                    .inspect(|session| super::legacy::on_notification(&notification, session, &permitted));
+                session
+                    .zip(notification.cancelled())
+                    .inspect(|(session, id)| self.cancel_elsewhere(session, id, from));
                 // By HTTP, modern clients close the stream instead.
                 let cancelled = notification.cancelled().filter(|_| !from.context.has_headers());
                 Ok(cancelled.map_or(Reply::Nothing, Reply::Cancelled))

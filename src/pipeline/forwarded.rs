@@ -1,4 +1,4 @@
-//! What two nodes exchange for one forwarded request: a [`Forwarded`] to its home, and [`Part`]s back.
+//! What two nodes exchange on one stream: a [`PeerRequest`], and [`Part`]s back.
 //!
 //! Each is the head of a frame, in JSON. The message of the client or of the server is the body, unchanged.
 
@@ -10,14 +10,50 @@ use serde::{Deserialize, Serialize};
 
 use super::admit::Admission;
 use super::{RequestContext, StreamEvent};
+use crate::session::Counter;
 
-/// A client's request at its home. Only the peer port reads one, so no client can imitate it.
+/// A request of another node. Only the peer port reads one, so no client can imitate it.
+#[derive(Debug, Serialize, Deserialize)]
+pub enum PeerRequest<'a> {
+    /// On behalf of a client.
+    Forwarded(Forwarded<'a>),
+    /// For the node itself. The response is one frame, of which only the body counts.
+    Sessions(SessionRequest),
+}
+
+/// A request about the state of sessions.
+#[derive(Debug, Serialize, Deserialize)]
+pub enum SessionRequest {
+    /// The sender serves this session from now on, and wants its state if that is newer than `known`.
+    HandOver {
+        /// The id of the session.
+        id: String,
+        /// The counter of the sender's state.
+        known: Counter,
+    },
+    /// The body is an array of copies.
+    Copies,
+}
+
+/// Why the entry node sends a request of a session to this node.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub enum Claim {
+    /// In its view this node is the owner. Views differ for a moment after each change.
+    Owner,
+    /// The same, and they have differed for too long. Service matters more than a single owner.
+    Insists,
+}
+
+/// A client's request at its home.
 #[derive(Debug, Serialize, Deserialize)]
 pub struct Forwarded<'a> {
     /// Its sender, and what came with it.
     pub context: Cow<'a, RequestContext>,
     /// What the client wants.
     pub action: Action,
+    /// `None` unless the node has to own the session, and to take it over if necessary.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub claim: Option<Claim>,
 }
 
 /// What a client wants of the node that has its state.
@@ -29,6 +65,8 @@ pub enum Action {
     OpenStream(Option<String>),
     /// DELETE.
     EndSession,
+    /// The body is the id of a request that the client has cancelled at a later owner of its session.
+    Cancel,
     /// The body is a message for the stream of HTTP with SSE whose id is the session id of the context.
     PostBesideSse,
     /// The same, but the body is an error of the entry node for the client of that stream.
@@ -72,6 +110,8 @@ pub enum Part {
         /// As above.
         violations: u32,
     },
+    /// The only part: the request has not run, because another node serves its session.
+    Moved,
     /// Events follow. The body is the id of the request that they belong to, if the entry may not know it.
     Stream {
         /// They go on until the client or a node ends them.

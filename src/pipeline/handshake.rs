@@ -34,9 +34,10 @@ impl Pipeline {
             self.read_session_params(request, from).map_err(|error| Rejected::of(&request.id, error))?;
         let version = params.version;
         let session = self
-            .open_session(&params)
+            .open_session(None, &params)
             .map_err(|refusal| Rejected::of(&request.id, RpcError::from(refusal)))?;
         self.recorder.session_opened();
+        self.release_unless_owner(&session);
         let mut result = RawObject::new();
         result.set("protocolVersion", raw(version.as_str()));
         result.set("capabilities", catalog.capabilities.0.to_raw());
@@ -48,10 +49,15 @@ impl Pipeline {
         Ok(Reply::Opened(outcome, session))
     }
 
-    /// Opens a session. If there is no room, the client with the most sessions loses one.
-    fn open_session(&self, params: &SessionParams) -> Result<Arc<Session>, Refusal> {
+    /// Opens a session, or rebuilds the session `id`. If there is no room, the client with the most sessions
+    /// loses one.
+    pub(super) fn open_session(
+        &self,
+        id: Option<&str>,
+        params: &SessionParams,
+    ) -> Result<Arc<Session>, Refusal> {
         let (now_ms, client) = (clock::monotonic_ms(), ClientKey::of(&params.principal, params.address));
-        let mut opened = self.sessions.open(params.clone(), now_ms);
+        let mut opened = self.sessions.open(id, params.clone(), now_ms);
         for _ in 0..EVICTIONS_MAX {
             let is_freed = match opened {
                 Err(Refusal::SessionsFull) => self.evict_session(Shortage::Sessions, Some(client)),
@@ -61,7 +67,7 @@ impl Pipeline {
             if !is_freed {
                 break;
             }
-            opened = self.sessions.open(params.clone(), now_ms);
+            opened = self.sessions.open(id, params.clone(), now_ms);
         }
         opened
     }
@@ -89,7 +95,8 @@ impl Pipeline {
             address: from.client.address,
             principal: from.client.principal.clone(),
             version: version.unwrap_or(LEGACY_LATEST),
-            capabilities: Arc::new(declared),
+            capabilities: declared.shared(),
+            created_unix_ms: from.has_headers().then(clock::unix_ms),
             client_info: client_info.map(RawJson::detached),
         })
     }

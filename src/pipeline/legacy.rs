@@ -6,7 +6,7 @@ use tracing::Instrument as _;
 
 use super::authorize::Permitted;
 use super::dispatch::lost;
-use super::locate::no_session;
+use super::locate::{just_left, no_session};
 use super::record::log_span;
 use super::{EncodedResponse, PendingCall, Pipeline, Rejected, Reply, capabilities};
 use crate::admission::Slot;
@@ -43,7 +43,10 @@ impl Pipeline {
         }
         let running = session.begin(&request.id).map_err(|not| {
             let error = match not {
-                NotBegun::Ended => no_session(),
+                NotBegun::Ended => match self.sessions.open_id(session.id(), &session.params().principal) {
+                    Some(_) => just_left(),
+                    None => no_session(),
+                },
                 NotBegun::SameId => {
                     RpcError::invalid_request(format!("a request with id {} is already running", request.id))
                 }
@@ -142,7 +145,7 @@ impl Pipeline {
     }
 
     /// Subscriptions cannot be evicted from a session that is in use, so one client may use half the memory.
-    fn room_for_subscription(&self, session: &Session) -> Result<(), Refusal> {
+    pub(super) fn room_for_subscription(&self, session: &Session) -> Result<(), Refusal> {
         if session.has_half_of_memory() {
             return Err(Refusal::SubscriptionsFull);
         }

@@ -13,6 +13,7 @@ mod call;
 mod capabilities;
 mod changes;
 mod context;
+mod copying;
 mod delivery;
 mod dispatch;
 mod forward;
@@ -34,18 +35,22 @@ mod response;
 mod revision;
 mod snapshot;
 mod subscription_guard;
+mod takeover;
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU32, Ordering};
 
 use bytes::Bytes;
 use futures_util::future::BoxFuture;
+use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
 
 pub use context::{Connection, RequestContext, Transport};
+pub use copying::COPIES_BYTES_MAX;
 pub use delivery::{Events, StreamEvent};
 pub use forward::Homes;
-pub use forwarded::{Action, Entry, Forwarded, Part};
+pub use forwarded::{Action, Claim, Entry, Forwarded, Part, PeerRequest, SessionRequest};
+pub use locate::Home;
 pub use output::{OutputQueue, until_written};
 pub use response::{EncodedResponse, Rejected};
 pub use snapshot::{Snapshot, Snapshots};
@@ -55,17 +60,18 @@ use call::{PendingCall, StreamItem};
 use context::{FromEntry, Inbound};
 use parse::parse;
 use record::Record;
+use takeover::Moves;
 
 use crate::access::Rights;
 use crate::admission::drain::DrainState;
 use crate::admission::{CurrentRates, SharedBudget};
 use crate::auth::{Client, ClientKey, Principal};
 use crate::config::ServiceConfig;
-use crate::mcp::{Id, RawJson};
+use crate::mcp::{Id, RawJson, SessionPort as _};
 use crate::memory::ClientMemory;
 use crate::monitor::Recorder;
 use crate::router::{Router, Routes};
-use crate::session::{Session, SessionIds, Sessions, Shortage};
+use crate::session::{Placement, Session, SessionIds, Sessions, Shortage};
 use crate::telemetry::Traces;
 use crate::telemetry::metrics::Metric;
 use crate::util::clock;
@@ -106,6 +112,8 @@ pub struct Pipeline {
     drain: DrainState,
     stop: CancellationToken,
     sessions: Sessions,
+    placement: watch::Sender<Arc<Placement>>,
+    moves: Moves,
     memory: ClientMemory,
     snapshots: Snapshots,
     budget: SharedBudget,
@@ -141,7 +149,16 @@ impl Pipeline {
     #[must_use]
     pub fn start(options: PipelineOptions) -> Arc<Pipeline> {
         let pipeline = Arc::new(Pipeline {
-            sessions: Sessions::new(options.session_ids, options.config.clone()),
+            placement: watch::Sender::new(Arc::new(Placement {
+                node: options.session_ids.node(),
+                places: Vec::new(),
+            })),
+            sessions: Sessions::new(
+                options.session_ids,
+                options.config.clone(),
+                options.recorder.metrics().clone(),
+            ),
+            moves: Moves::default(),
             memory: ClientMemory::new(&options.config),
             snapshots: options.snapshots,
             router: options.router,
@@ -156,6 +173,7 @@ impl Pipeline {
             homes: options.homes,
         });
         changes::follow(&pipeline);
+        tokio::spawn(pipeline.stop.clone().run_until_cancelled_owned(pipeline.clone().keep_copies()));
         pipeline
     }
 
@@ -170,18 +188,51 @@ impl Pipeline {
         self.serve(frame, &from, context.has_headers()).await
     }
 
-    /// Serves what another node has forwarded. The reply is neither `Later` nor `Delayed`. Also returns the
-    /// number of refusals for a rate.
-    pub async fn receive_forwarded(
+    /// Serves what an entry node has forwarded, which may be this one. The reply is neither `Later` nor `Delayed`.
+    /// Also returns the number of refusals for a rate. `None`: the request has not run, because another node
+    /// serves its session.
+    pub async fn serve_forwarded(
         self: &Arc<Self>,
-        frame: Bytes,
-        context: &RequestContext,
-        says: Entry,
-    ) -> (Reply, u32) {
-        let entry = Arc::new(FromEntry { says, violations: AtomicU32::new(0) });
-        let (connection, snapshot) = (Connection::default(), self.snapshot());
-        let from = Inbound { context, connection, snapshot, entry: Some(entry.clone()), index: 0 };
-        (self.serve(frame, &from, true).await, entry.violations.load(Ordering::Relaxed))
+        Forwarded { context, action, claim }: &Forwarded<'_>,
+        body: Bytes,
+    ) -> Option<(Reply, u32)> {
+        let owned = match claim {
+            Some(claim) => self.own(context, *claim).await?,
+            None => Ok(()),
+        };
+        let served = match (action, owned) {
+            (Action::Message(_), Err(error)) => return Some((forward::for_each_request(&body, &error), 0)),
+            (Action::Message(says), Ok(())) => {
+                let entry = Arc::new(FromEntry { says: *says, violations: AtomicU32::new(0) });
+                let (connection, snapshot) = (Connection::default(), self.snapshot());
+                let from = Inbound { context, connection, snapshot, entry: Some(entry.clone()), index: 0 };
+                return Some((self.serve(body, &from, true).await, entry.violations.load(Ordering::Relaxed)));
+            }
+            (Action::OpenStream(_), Err(_)) => Ok(Reply::Events(Events::retry(delivery::SSE_RETRY_MS))),
+            (Action::OpenStream(after), Ok(())) => {
+                self.open_stream(context, after.as_deref()).map(Reply::Events)
+            }
+            (Action::EndSession, _) => self.delete_session(context).await.map(|()| Reply::Nothing),
+            (Action::Cancel, _) => {
+                let (session, id) = (self.session(context).ok(), forward::read_id(&body));
+                session.zip(id).inspect(|(session, id)| session.cancel(id));
+                Ok(Reply::Nothing)
+            }
+            // The transport has these streams.
+            (Action::PostBesideSse | Action::FailBesideSse, _) => Err(locate::no_session().into()),
+        };
+        Some(self.reply_to_entry(&context.client, served).await)
+    }
+
+    /// The same result for a forwarded request that is no message.
+    pub async fn reply_to_entry(&self, client: &Client, served: Result<Reply, Rejected>) -> (Reply, u32) {
+        let reply = match served {
+            Ok(reply) => reply,
+            Err(rejected) => Reply::Response(self.refuse(client, rejected).await),
+        };
+        // These count against the rate here. A client that is blocked for that is soon blocked at its entry too.
+        let is_blocked = self.rates().get().is_some_and(|rates| rates.is_blocked(client));
+        (reply, is_blocked.into())
     }
 
     /// Serves a message or a batch. If it `may_wait`, no other message waits behind it.
@@ -292,12 +343,22 @@ impl Pipeline {
         &self.memory
     }
 
-    /// Ends `session` for everyone.
+    /// Frees everything that `session` has on this node and, unless it has moved, at upstreams.
     fn end(&self, session: &Arc<Session>) {
+        let routes = self.routes();
+        if !session.has_moved() {
+            routes.end_inherited(&**session);
+        }
         if self.sessions.end(session) {
             self.recorder.sessions_ended(1);
-            self.routes().session_ended(session.id());
+            routes.session_ended(session.id());
         }
+    }
+
+    /// The same, but its state stays as a copy, for its next request.
+    fn shelve(&self, session: &Arc<Session>) {
+        session.copy().into_iter().for_each(|copy| _ = self.sessions.copies().put(copy));
+        self.end(session);
     }
 
     /// Ends the session that is first in line, for a new one of `client` if given; false if there is none.
@@ -312,7 +373,7 @@ impl Pipeline {
                     if shortage == Shortage::Bytes { "session.bytes_max" } else { "session.per_node_max" };
                 tracing::warn!(key, total, "evicted a session of the client that uses most");
             }
-            self.end(session);
+            self.shelve(session);
         })
         .is_some()
     }

@@ -1,5 +1,5 @@
 //! Subscriptions of clients at the providers of their resources: those of a modern listener for as long as it
-//! listens, and those of all sessions after an upstream was replaced.
+//! listens, and those of sessions after an upstream was replaced or after a takeover.
 //!
 //! An upstream sends updates only for subscribed resources. A provider that always sends updates may answer
 //! that the method does not exist.
@@ -14,10 +14,14 @@ use tokio_util::sync::{CancellationToken, DropGuard};
 
 use super::Pipeline;
 use super::authorize::permit;
-use super::changes::notify_subscribers;
+use super::changes::{notify_subscribers, updated};
 use super::legacy::caller_of;
+use crate::access::Rights;
 use crate::mcp::refusal::Refusal;
-use crate::mcp::{Caller, Held, Id, Meta, Method, RawObject, Request, Responder, RpcError};
+use crate::mcp::{
+    Caller, Era, Held, Id, Meta, Method, RawObject, Request, Responder, RpcError, SessionPort as _, code,
+};
+use crate::session::Session;
 
 /// Subscriptions of one listener, or of all sessions, that are in progress at the same time.
 const AT_ONCE: usize = 16;
@@ -70,7 +74,7 @@ pub(super) async fn renew(pipeline: Arc<Pipeline>) {
     let uris = pipeline.sessions.subscribed_uris();
     let subscribers = |uri: &Arc<str>| {
         let (uri, sessions) = (uri.clone(), pipeline.sessions.subscribers(uri));
-        sessions.into_iter().map(move |session| (uri.clone(), session))
+        sessions.into_iter().filter(|session| !session.has_moved()).map(move |session| (uri.clone(), session))
     };
     let renewed =
         iter(uris.iter().flat_map(subscribers)).for_each_concurrent(AT_ONCE, async |(uri, session)| {
@@ -80,6 +84,35 @@ pub(super) async fn renew(pipeline: Arc<Pipeline>) {
         });
     renewed.await;
     uris.iter().for_each(|uri| notify_subscribers(&pipeline, uri, None));
+}
+
+/// Subscribes for a `session` that this node has taken over, and notifies it: it may have missed changes.
+pub(super) async fn restore(pipeline: Arc<Pipeline>, session: Arc<Session>) {
+    let restore_one = async |uri: Arc<str>| {
+        let (request, rights) = (request_for(&uri), pipeline.rights(&session.params().principal));
+        let is_served = |rights| {
+            !permit(pipeline.routes().resolve(rights, Era::Legacy, Some(&request))).providers().is_empty()
+        };
+        // The roles may have changed while no node had the session.
+        if !is_served(&rights) && is_served(&Rights::ALL) {
+            return pipeline.sessions.unsubscribe(&session, &uri);
+        }
+        let mut backoff = BACKOFF.0;
+        while session.subscribes(&uri) && !session.has_moved() {
+            match try_subscribe(&pipeline, &caller_of(&session), &uri).await {
+                // The upstream is down or busy.
+                Err(error) if error.code == code::INTERNAL || Refusal::of(&error).is_some() => {
+                    tokio::time::sleep(backoff).await;
+                }
+                subscribed => {
+                    subscribed.into_iter().flatten().for_each(|held| session.hold(&uri, held));
+                    return session.push_level(updated(&uri));
+                }
+            }
+            backoff = BACKOFF.1.min(2 * backoff);
+        }
+    };
+    iter(session.subscriptions()).for_each_concurrent(AT_ONCE, restore_one).await;
 }
 
 /// The request that subscribes to `uri`.
@@ -109,15 +142,20 @@ async fn subscribe_with_backoff(
 /// Returns the subscription that the provider keeps, or a refusal of this node. Providers bound the wait
 /// themselves.
 async fn subscribe(pipeline: &Pipeline, caller: &Caller, uri: &str) -> Result<Option<Held>, RpcError> {
+    try_subscribe(pipeline, caller, uri)
+        .await
+        .or_else(|error| Refusal::of(&error).map_or(Ok(None), |_| Err(error)))
+}
+
+/// The same with any error.
+async fn try_subscribe(pipeline: &Pipeline, caller: &Caller, uri: &str) -> Result<Option<Held>, RpcError> {
     let (responder, _frames) = Responder::new(None, CancellationToken::new());
     let (request, rights) = (request_for(uri), pipeline.rights(&caller.principal));
     let permitted =
         permit(pipeline.resolve_when_listed(pipeline.routes(), &rights, caller.era(), &request).await);
-    if let Err(error) = permitted.serve(&request, caller, &responder).await {
-        tracing::debug!(uri, error = ?error.message, "an upstream refused a subscription");
-        if Refusal::of(&error).is_some() {
-            return Err(error);
-        }
-    }
+    let served = permitted.serve(&request, caller, &responder).await;
+    served.inspect_err(
+        |error| tracing::debug!(uri, error = ?error.message, "an upstream refused a subscription"),
+    )?;
     Ok(responder.take_held())
 }

@@ -18,7 +18,7 @@ use super::task_memory::TaskMemory;
 use crate::access::{Rights, Usable};
 use crate::auth::Principal;
 use crate::mcp::{
-    Caller, Catalog, Era, Event, ListKind, Notification, Provider, RawJson, RawObject, TaskName,
+    Caller, Catalog, Era, Event, ListKind, Notification, Provider, RawJson, RawObject, SessionPort, TaskName,
 };
 use crate::telemetry::metrics::Registry;
 
@@ -117,6 +117,16 @@ impl Routes {
             provider.session_ended(session_key);
         }
         self.tasks.session_ended(session_key);
+    }
+
+    /// Notifies every provider that another node serves a legacy session from now on.
+    pub fn session_moved(&self, session_key: &str) {
+        self.providers.iter().for_each(|provider| provider.session_moved(session_key));
+    }
+
+    /// Lets every provider end what a legacy session has inherited and not used.
+    pub fn end_inherited(&self, session: &dyn SessionPort) {
+        self.providers.iter().for_each(|provider| provider.end_inherited(session));
     }
 
     /// Lets every provider free what belongs to principals that `exists` denies.

@@ -139,11 +139,13 @@ mod tests {
         Sessions::new(
             SessionIds::new(b"", 1),
             Arc::new(ServiceConfig { session, ..ServiceConfig::default() }),
+            Arc::default(),
         )
     }
 
     fn open(sessions: &Sessions, address: &str, bytes: usize, now_ms: u64) -> Result<Arc<Session>, Refusal> {
         let params = SessionParams {
+            created_unix_ms: None,
             principal: crate::auth::Principal::ANONYMOUS,
             version: LEGACY_LATEST,
             capabilities: Arc::default(),
@@ -151,7 +153,7 @@ mod tests {
             described_bytes: bytes,
             address: address.parse().unwrap(),
         };
-        sessions.open(params, now_ms)
+        sessions.open(None, params, now_ms)
     }
 
     fn goes(sessions: &Sessions, shortage: Shortage, now_ms: u64) -> Option<Arc<str>> {

@@ -13,8 +13,8 @@ const TAKEN_BYTES: usize = 4_096;
 /// A result up to this size is no larger than the error that would replace it.
 const SMALL_RESULT_BYTES: usize = 2_048;
 
-/// An event's id on the wire, `<stream>-<number>`: unique in its session, and it names its stream.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, serde::Serialize, serde::Deserialize)]
+/// The place of an event in its session, written `<stream>-<number>`.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct EventId {
     /// The stream; 0 is the session's own (GET).
     pub stream: u64,

@@ -7,6 +7,7 @@ use std::sync::Arc;
 
 use super::Session;
 use super::log::{After, EventId, LoggedEvent};
+use crate::mcp::Id;
 
 /// The events to be replayed are not there (any more).
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
@@ -21,13 +22,22 @@ pub struct Reader {
     start: EventId,
     waiting: VecDeque<(u64, LoggedEvent)>,
     after: After,
+    /// Boxed, as most readers wait on the session's own stream.
+    request: Option<Box<Id>>,
 }
 
 impl Reader {
     /// The reader `number` of `stream`, which has everything up to the event `after`.
     pub(super) fn new(session: Arc<Session>, stream: u64, number: u64, after: u64) -> Reader {
         let start = EventId { stream, number: after };
-        Reader { session, stream, number, start, waiting: VecDeque::new(), after: After::Open }
+        let request = session.request_of(stream).map(Box::new);
+        Reader { session, stream, number, start, waiting: VecDeque::new(), after: After::Open, request }
+    }
+
+    /// The request whose response ends the stream; `None` for the session's own.
+    #[must_use]
+    pub fn request(&self) -> Option<&Id> {
+        self.request.as_deref()
     }
 
     /// The event after which it starts; a client names it to continue from there.

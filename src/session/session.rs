@@ -6,23 +6,30 @@ use std::collections::{BTreeMap, HashMap, VecDeque};
 use std::future::Future;
 use std::net::IpAddr;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU32, AtomicU64, Ordering};
 
 use bytes::Bytes;
+use erlmcp_peer::random;
 use parking_lot::Mutex;
 use tokio::sync::Notify;
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
 
 use super::account::Account;
+use super::copies::Copies;
+use super::copy::{CopiedState, Counter, SessionCopy};
+use super::event_id::Origin;
+use super::id::holds_description;
 use super::level::{LevelCounts, passes};
 use super::log::{After, EventId, LoggedEvent};
 use super::reader::{Reader, StreamGone};
 use super::streams::{OWN, Streams};
-use crate::auth::{ClientKey, Principal};
+use crate::auth::{Client, ClientKey, Principal};
 use crate::config::ServiceConfig;
 use crate::mcp::refusal::Refusal;
-use crate::mcp::{ClientCapabilities, Held, Id, LogLevel, RawJson, ServerRequests, SessionPort, Version};
+use crate::mcp::{
+    ClientCapabilities, Held, Id, LogLevel, RawJson, ServerRequests, SessionPort, UpstreamSession, Version,
+};
 
 /// Most subscriptions of one session: enough for a person or an agent, and too few to fill the node's index.
 const SUBSCRIPTIONS_MAX: usize = 1_000;
@@ -36,6 +43,13 @@ const UNUSED_MS: u64 = 60_000;
 /// A finished stream without a reader is dropped after this time, in milliseconds: a client that needs the
 /// rest reconnects sooner.
 const REPLAY_KEEP_MS: u64 = 300_000;
+/// A session that has moved stays for this time after its last call, in milliseconds, so that a request which
+/// has just found it can begin.
+const MOVED_KEEP_MS: u64 = 1_000;
+/// The same if a result is unread: longer than the pause before a client resumes its stream.
+const MOVED_UNREAD_KEEP_MS: u64 = 10_000;
+/// The epoch of a session that another node serves.
+pub(super) const MOVED: u32 = 0;
 
 /// Description that a client gave of itself when it opened the session.
 #[derive(Clone)]
@@ -52,6 +66,18 @@ pub struct SessionParams {
     pub described_bytes: usize,
     /// The client that opened it.
     pub address: IpAddr,
+    /// Time of `initialize`, in milliseconds since 1970. `None` if the session ends with its connection, and so
+    /// never moves.
+    pub created_unix_ms: Option<u64>,
+}
+
+/// What all sessions of a node share.
+pub(super) struct Shared {
+    pub(super) node: u64,
+    pub(super) config: Arc<ServiceConfig>,
+    pub(super) tasks: TaskTracker,
+    pub(super) levels: LevelCounts,
+    pub(super) copies: Copies,
 }
 
 /// Position of a session among those of its client.
@@ -72,9 +98,10 @@ pub struct Session {
     is_used: AtomicBool,
     state: Mutex<State>,
     pub(super) changed: Notify,
-    tasks: TaskTracker,
-    levels: Arc<LevelCounts>,
-    config: Arc<ServiceConfig>,
+    /// The node's epoch when it last knew that this is the newest state, or [`MOVED`].
+    pub(super) epoch: AtomicU32,
+    life: u32,
+    shared: Arc<Shared>,
     account: Account,
     pub(super) position: QueuePosition,
 }
@@ -85,6 +112,20 @@ struct State {
     subscriptions: BTreeMap<Arc<str>, Option<Held>>,
     running: HashMap<Id, CancellationToken>,
     streams: Streams,
+    /// `None` while its id says all about it.
+    history: Option<Box<History>>,
+}
+
+/// What a session needs to be copied, and to move.
+#[derive(Default)]
+struct History {
+    /// That of its last change.
+    counter: Counter,
+    /// The turn of this node's changes.
+    turn: u64,
+    upstreams: BTreeMap<String, UpstreamSession>,
+    /// Former owners that still had running calls.
+    calls_at: Vec<u64>,
 }
 
 impl State {
@@ -104,17 +145,18 @@ impl Session {
     pub(super) fn new(
         id: Arc<str>,
         params: SessionParams,
-        config: Arc<ServiceConfig>,
+        shared: Arc<Shared>,
         account: Account,
-        (tasks, levels): (TaskTracker, Arc<LevelCounts>),
-        (now_ms, number): (u64, u64),
+        (now_ms, number, epoch): (u64, u64, u32),
     ) -> Session {
-        let server_requests = ServerRequests::new(&format!("{}-", id.split('.').next().unwrap_or_default()));
+        let life = u32::from_be_bytes(random::bytes());
+        let server_requests = ServerRequests::new(&format!("{}-", Origin { node: shared.node, life }));
         let state = State {
             log_level: None,
             subscriptions: BTreeMap::new(),
             running: HashMap::new(),
-            streams: Streams::new(config.replay_bytes_max, account.clone()),
+            streams: Streams::new(shared.config.replay_bytes_max, account.clone()),
+            history: None,
         };
         account.charge(params.described_bytes);
         Session {
@@ -126,9 +168,9 @@ impl Session {
             is_used: AtomicBool::new(false),
             state: Mutex::new(state),
             changed: Notify::new(),
-            tasks,
-            levels,
-            config,
+            epoch: AtomicU32::new(epoch),
+            life,
+            shared,
             account,
             position: QueuePosition { queued_ms: AtomicU64::new(now_ms), number },
         }
@@ -144,6 +186,12 @@ impl Session {
     #[must_use]
     pub fn params(&self) -> &SessionParams {
         &self.params
+    }
+
+    /// Begins the ids of its events and of its server requests.
+    #[must_use]
+    pub fn origin(&self) -> Origin {
+        Origin { node: self.shared.node, life: self.life }
     }
 
     /// The server requests to its client that are open.
@@ -162,7 +210,8 @@ impl Session {
     pub fn set_log_level(&self, level: LogLevel) {
         let mut state = self.state.lock();
         if !self.ended.is_cancelled() {
-            self.levels.change(state.log_level.replace(level), Some(level));
+            self.shared.levels.change(state.log_level.replace(level), Some(level));
+            self.count_change(&mut state);
         }
     }
 
@@ -179,7 +228,7 @@ impl Session {
         if state.running.contains_key(id) {
             return Err(NotBegun::SameId);
         }
-        if state.running.len() >= self.config.limits.requests_in_flight as usize {
+        if state.running.len() >= self.shared.config.limits.requests_in_flight as usize {
             return Err(NotBegun::Refused(Refusal::RequestsFull));
         }
         let cancelled = self.ended.child_token();
@@ -202,7 +251,7 @@ impl Session {
 
     /// Runs `work` until it ends or the session does.
     pub fn spawn(self: &Arc<Self>, work: impl Future<Output = ()> + Send + 'static) {
-        self.tasks.spawn(self.ended.clone().run_until_cancelled_owned(work));
+        self.shared.tasks.spawn(self.ended.clone().run_until_cancelled_owned(work));
     }
 
     /// Opens the stream of one request with its reader.
@@ -229,6 +278,7 @@ impl Session {
         let mut state = self.state.lock();
         let stream = state.streams.broken(request, hash)?;
         let (number, start) = state.streams.attach(stream, Some(0))?;
+        drop(state);
         Some(Reader::new(self.clone(), stream, number, start))
     }
 
@@ -251,8 +301,7 @@ impl Session {
     }
 
     /// The request whose response ends `stream`; `None` for the session's own.
-    #[must_use]
-    pub fn request_of(&self, stream: u64) -> Option<Id> {
+    pub(super) fn request_of(&self, stream: u64) -> Option<Id> {
         self.state.lock().streams.request_of(stream)
     }
 
@@ -280,7 +329,8 @@ impl Session {
     }
 
     /// Whether a request runs in it.
-    pub(super) fn is_serving(&self) -> bool {
+    #[must_use]
+    pub fn is_serving(&self) -> bool {
         !self.state.lock().running.is_empty()
     }
 
@@ -306,6 +356,7 @@ impl Session {
         if is_new {
             state.subscriptions.insert(uri.clone(), None);
             self.account.charge(subscription_bytes(uri));
+            self.count_change(&mut state);
         }
         Some(is_new)
     }
@@ -313,7 +364,7 @@ impl Session {
     /// Keeps `held` as long as the subscription to `uri`, if there is one.
     pub fn hold(&self, uri: &str, held: Held) {
         let mut state = self.state.lock();
-        let before = match state.subscriptions.get_mut(uri) {
+        let before = match state.subscriptions.get_mut(uri).filter(|_| !self.has_moved()) {
             Some(position) => position.replace(held),
             None => Some(held),
         };
@@ -323,10 +374,14 @@ impl Session {
     }
 
     pub(super) fn unsubscribe(&self, uri: &str) {
-        let removed = self.state.lock().subscriptions.remove(uri);
+        let mut state = self.state.lock();
+        let removed = state.subscriptions.remove(uri);
         if removed.is_some() {
             self.account.free(subscription_bytes(uri));
+            self.count_change(&mut state);
         }
+        // Before `removed`, as in `hold`.
+        drop(state);
     }
 
     /// The client whose use it counts for.
@@ -346,7 +401,8 @@ impl Session {
         if self.ended.is_cancelled() {
             return After::Ended;
         }
-        state.streams.take(stream, reader, into)
+        let after = state.streams.take(stream, reader, into);
+        if stream == OWN && into.is_empty() && self.has_moved() { After::Ended } else { after }
     }
 
     pub(super) fn detach(&self, stream: u64, reader: u64) {
@@ -363,8 +419,13 @@ impl Session {
             return false;
         }
         let is_used = self.is_used.load(Ordering::Relaxed);
-        let idle_ms = self.config.session.idle_s * 1_000;
-        let idle_ms = if is_used { idle_ms } else { UNUSED_MS.min(idle_ms) };
+        let idle_ms = self.shared.config.session.idle_s * 1_000;
+        let idle_ms = match (self.has_moved(), state.streams.has_unread_result()) {
+            (true, true) => MOVED_UNREAD_KEEP_MS,
+            (true, false) => MOVED_KEEP_MS,
+            (false, _) if is_used => idle_ms,
+            (false, _) => UNUSED_MS.min(idle_ms),
+        };
         now_ms.saturating_sub(self.used_ms.load(Ordering::Relaxed)) >= idle_ms
     }
 
@@ -373,7 +434,7 @@ impl Session {
         self.ended.cancel();
         let mut state = self.state.lock();
         state.streams.clear();
-        self.levels.change(state.log_level.take(), None);
+        self.shared.levels.change(state.log_level.take(), None);
         let subscriptions = std::mem::take(&mut state.subscriptions);
         let kept: usize = subscriptions.keys().map(|uri| subscription_bytes(uri)).sum();
         self.account.free(self.params.described_bytes + kept);
@@ -383,7 +444,122 @@ impl Session {
     }
 }
 
+/// Moves between nodes.
+impl Session {
+    /// The counter of its state.
+    #[must_use]
+    pub fn counter(&self) -> Counter {
+        self.state.lock().history.as_ref().map(|history| history.counter).unwrap_or_default()
+    }
+
+    /// Its state; `None` if its id says all, or if it has ended.
+    #[must_use]
+    pub fn copy(&self) -> Option<SessionCopy> {
+        let (state, params) = (self.state.lock(), &self.params);
+        let history =
+            state.history.as_ref().filter(|it| it.counter.changes > 0 && !self.ended.is_cancelled())?;
+        let client_info = || params.client_info.as_ref().map(|info| info.get().to_owned());
+        let description = (!holds_description(params))
+            .then(|| (params.capabilities.to_raw().get().to_owned(), client_info()));
+        let (subscriptions, upstreams) =
+            (state.subscriptions.keys().map(ToString::to_string).collect(), history.upstreams.clone());
+        Some(SessionCopy {
+            id: self.id.to_string(),
+            client: Client { principal: params.principal.clone(), address: params.address },
+            created_unix_ms: params.created_unix_ms?,
+            counter: history.counter,
+            state: CopiedState { log_level: state.log_level, subscriptions, description, upstreams },
+        })
+    }
+
+    /// Former owners on which calls of it may still run.
+    #[must_use]
+    pub fn calls_at(&self) -> Vec<u64> {
+        self.state.lock().history.as_ref().map(|history| history.calls_at.clone()).unwrap_or_default()
+    }
+
+    /// Notes that another node serves it. Its own stream ends, and providers no longer keep its subscriptions.
+    pub fn leave(&self) {
+        self.epoch.store(MOVED, Ordering::Relaxed);
+        let mut state = self.state.lock();
+        let held: Vec<_> = state.subscriptions.values_mut().map(Option::take).collect();
+        state.history.iter_mut().for_each(|history| history.inherit());
+        drop(state);
+        drop(held);
+        self.changed.notify_waiters();
+    }
+
+    /// Takes everything but the subscriptions from `copy`.
+    pub(super) fn restore(&self, copy: &SessionCopy) {
+        let mut state = self.state.lock();
+        if !self.ended.is_cancelled() {
+            let level = copy.state.log_level;
+            self.shared.levels.change(std::mem::replace(&mut state.log_level, level), level);
+        }
+        let history = state.history.get_or_insert_default();
+        (history.counter, history.upstreams) = (copy.counter, copy.state.upstreams.clone());
+        history.inherit();
+    }
+
+    /// Begins a turn of this node as its owner, at `least_turn` or later.
+    pub(super) fn begin_turn(&self, least_turn: u64, calls_at: Vec<u64>) {
+        let mut state = self.state.lock();
+        let history = state.history.get_or_insert_default();
+        history.turn = least_turn.max(history.counter.turn.saturating_add(1));
+        history.calls_at = calls_at;
+    }
+
+    /// Counts its description as a change, if its id does not hold it.
+    pub(super) fn copy_description(&self) {
+        if !holds_description(&self.params) {
+            self.count_change(&mut self.state.lock());
+        }
+    }
+
+    fn count_change(&self, state: &mut State) {
+        if self.params.created_unix_ms.is_some() && !self.ended.is_cancelled() {
+            let history = state.history.get_or_insert_default();
+            history.counter = Counter { turn: history.turn, changes: history.counter.changes + 1 };
+            self.shared.copies.mark_pending(self.id.clone());
+        }
+    }
+}
+
+impl History {
+    fn inherit(&mut self) {
+        self.upstreams.values_mut().for_each(|at| at.is_inherited = true);
+    }
+}
+
 impl SessionPort for Session {
+    fn has_moved(&self) -> bool {
+        self.epoch.load(Ordering::Relaxed) == MOVED
+    }
+
+    fn at_upstream(&self, upstream: &str) -> UpstreamSession {
+        let state = self.state.lock();
+        state
+            .history
+            .as_ref()
+            .and_then(|history| history.upstreams.get(upstream).cloned())
+            .unwrap_or_default()
+    }
+
+    fn change_at_upstream(&self, upstream: &str, change: &dyn Fn(&mut UpstreamSession)) {
+        let mut state = self.state.lock();
+        let known = state.history.as_ref().and_then(|history| history.upstreams.get(upstream));
+        let before = known.cloned().unwrap_or_default();
+        let mut now = before.clone();
+        change(&mut now);
+        if now == before || self.params.created_unix_ms.is_none() {
+            return;
+        }
+        if (&now.handle, now.has_state) != (&before.handle, before.has_state) {
+            self.count_change(&mut state);
+        }
+        state.history.get_or_insert_default().upstreams.insert(upstream.to_owned(), now);
+    }
+
     fn key(&self) -> &str {
         &self.id
     }
@@ -408,7 +584,7 @@ impl SessionPort for Session {
     }
 
     fn least_log_level(&self) -> Option<LogLevel> {
-        self.levels.least()
+        self.shared.levels.least()
     }
 
     fn server_requests(&self) -> Option<Arc<ServerRequests>> {

@@ -149,6 +149,11 @@ impl Streams {
         self.logs.iter().any(|log| log.attached)
     }
 
+    /// Whether a result waits for its client.
+    pub(super) fn has_unread_result(&self) -> bool {
+        self.logs.iter().any(|log| log.finished && !log.is_delivered())
+    }
+
     /// Drops finished streams without a reader for `keep_ms`.
     pub(super) fn sweep(&mut self, now_ms: u64, keep_ms: u64) {
         let mut old = Vec::new();

@@ -4,19 +4,26 @@
 
 use std::collections::{BTreeMap, HashMap};
 use std::sync::Arc;
+use std::sync::atomic::{AtomicU32, AtomicU64, Ordering};
 
 use parking_lot::Mutex;
 use tokio_util::task::TaskTracker;
 
 use super::account::{Account, Budget};
+use super::copies::Copies;
+use super::copy::SessionCopy;
 use super::eviction::{Holders, Shortage};
-use super::id::{ID_LENGTH_MAX, SessionIds};
+use super::id::{ID_LENGTH_MAX, OpenedId, SessionIds};
 use super::level::LevelCounts;
-use super::session::{Session, SessionParams};
+use super::session::{MOVED, Session, SessionParams, Shared};
 use crate::auth::{ClientKey, Principal};
 use crate::config::ServiceConfig;
 use crate::mcp::refusal::Refusal;
+use crate::telemetry::metrics::Registry;
+use crate::util::clock;
 
+/// Part of `session.bytes_max` that copies may take beside it.
+const COPIES_PART: usize = 4;
 /// Parts of the table, each with its own lock.
 const SHARDS: usize = 32;
 type Shard = Mutex<HashMap<Arc<str>, Arc<Session>>>;
@@ -25,14 +32,16 @@ type BySession = HashMap<Arc<str>, Arc<Session>>;
 /// All sessions of this node.
 pub struct Sessions {
     ids: SessionIds,
-    config: Arc<ServiceConfig>,
+    shared: Arc<Shared>,
     shards: Box<[Shard]>,
     counts: Mutex<Counts>,
     /// By URI. A tree, as a hash table that grows reads all its keys again, and URIs may be long.
     listeners: Mutex<BTreeMap<Arc<str>, BySession>>,
     budget: Arc<Budget>,
-    tasks: TaskTracker,
-    levels: Arc<LevelCounts>,
+    /// Rises whenever other nodes may have served sessions of this one without its knowledge.
+    epoch: AtomicU32,
+    /// Until then the epoch is known to be right, in milliseconds of the monotonic clock.
+    confirmed_until_ms: AtomicU64,
 }
 
 #[derive(Default)]
@@ -43,19 +52,83 @@ struct Counts {
 }
 
 impl Sessions {
-    /// No sessions; theirs will be `ids`.
+    /// No sessions; theirs will be `ids`. `metrics` gets the numbers of copies.
     #[must_use]
-    pub fn new(ids: SessionIds, config: Arc<ServiceConfig>) -> Sessions {
+    pub fn new(ids: SessionIds, config: Arc<ServiceConfig>, metrics: Arc<Registry>) -> Sessions {
+        let (node, bytes_max) = (ids.node(), config.session.bytes_max);
+        let (tasks, levels) = (TaskTracker::new(), LevelCounts::default());
+        let copies = Copies::new(bytes_max / COPIES_PART, metrics);
         Sessions {
             ids,
-            budget: Budget::new(config.session.bytes_max),
-            config,
+            budget: Budget::new(bytes_max),
+            shared: Arc::new(Shared { node, config, tasks, levels, copies }),
             shards: (0..SHARDS).map(|_| Shard::default()).collect(),
             counts: Mutex::default(),
             listeners: Mutex::default(),
-            tasks: TaskTracker::new(),
-            levels: Arc::default(),
+            epoch: AtomicU32::new(MOVED + 1),
+            confirmed_until_ms: AtomicU64::new(u64::MAX),
         }
+    }
+
+    /// The copies that this node holds.
+    #[must_use]
+    pub fn copies(&self) -> &Copies {
+        &self.shared.copies
+    }
+
+    /// The content of `id`, if it is valid for `principal`, not too old, and not known to have ended.
+    #[must_use]
+    pub fn open_id(&self, id: &str, principal: &Principal) -> Option<OpenedId> {
+        let opened =
+            self.ids.open(id, principal).filter(|it| it.created_unix_ms() >= self.oldest_unix_ms())?;
+        self.copies().get(id).is_none_or(|copy| !copy.has_ended()).then_some(opened)
+    }
+
+    /// Sessions that were opened before this time have reached `session.max_age_s`.
+    #[must_use]
+    pub fn oldest_unix_ms(&self) -> u64 {
+        clock::unix_ms().saturating_sub(self.shared.config.session.max_age_s * 1_000)
+    }
+
+    /// The current epoch, for [`Sessions::take_over`].
+    #[must_use]
+    pub fn epoch(&self) -> u32 {
+        self.epoch.load(Ordering::Relaxed)
+    }
+
+    /// Other nodes may have served sessions of this one. Each is compared with its copies before its next use.
+    pub fn begin_epoch(&self) {
+        self.epoch.fetch_add(1, Ordering::Relaxed);
+    }
+
+    /// Lets the epoch hold until `until_ms`. A process that was paused beyond that trusts no session.
+    pub fn confirm_epoch(&self, now_ms: u64, until_ms: u64) {
+        if now_ms >= self.confirmed_until_ms.load(Ordering::Relaxed) {
+            self.begin_epoch();
+        }
+        self.confirmed_until_ms.store(until_ms, Ordering::Release);
+    }
+
+    /// Whether this node has the session `id` in its newest state.
+    #[must_use]
+    pub fn is_current(&self, id: &str, now_ms: u64) -> bool {
+        let is_of_epoch = |session: &Arc<Session>| session.epoch.load(Ordering::Relaxed) == self.epoch();
+        now_ms < self.confirmed_until_ms.load(Ordering::Acquire)
+            && self.shard(id).lock().get(id).is_some_and(is_of_epoch)
+    }
+
+    /// Gives `session` the state in `copy`. Providers do not know of its subscriptions yet.
+    pub fn restore(&self, session: &Arc<Session>, copy: &SessionCopy) {
+        session.subscriptions().iter().for_each(|uri| self.unsubscribe(session, uri));
+        copy.state.subscriptions.iter().for_each(|uri| _ = self.subscribe(session, uri));
+        session.restore(copy);
+    }
+
+    /// Makes this node the owner of `session`, whose state was fetched in `epoch`. Its changes get a counter with
+    /// `least_turn` or a later one. `calls_at`: former owners with running calls.
+    pub fn take_over(&self, session: &Session, epoch: u32, least_turn: u64, calls_at: Vec<u64>) {
+        session.begin_turn(least_turn, calls_at);
+        session.epoch.store(epoch, Ordering::Relaxed);
     }
 
     /// The ids of this node's sessions.
@@ -64,14 +137,20 @@ impl Sessions {
         &self.ids
     }
 
-    /// Opens a session.
+    /// Opens a new session, or rebuilds the session `id`. That one counts as moved until it is taken over.
     ///
     /// # Errors
     /// [`Refusal::SessionsFull`], [`Refusal::SessionBytesFull`] or [`Refusal::PrincipalSessionsFull`]. For
     /// the first two, [`Sessions::next_to_evict`] names the session to end.
-    pub fn open(&self, params: SessionParams, now_ms: u64) -> Result<Arc<Session>, Refusal> {
+    pub fn open(
+        &self,
+        id: Option<&str>,
+        params: SessionParams,
+        now_ms: u64,
+    ) -> Result<Arc<Session>, Refusal> {
+        let (id, epoch) = id.map_or_else(|| (self.ids.mint(&params), self.epoch()), |id| (id.into(), MOVED));
         let session = {
-            let (mut counts, limits) = (self.counts.lock(), &self.config.session);
+            let (mut counts, limits) = (self.counts.lock(), &self.shared.config.session);
             if counts.all >= limits.per_node_max as usize {
                 return Err(Refusal::SessionsFull);
             }
@@ -89,13 +168,15 @@ impl Sessions {
                 counts.holders.kept(ClientKey::of(&params.principal, params.address)),
             );
             let account = Account::new(self.budget.clone(), kept.clone());
-            let (id, config) = (self.ids.mint(), self.config.clone());
-            let shared = (self.tasks.clone(), self.levels.clone());
-            let session = Arc::new(Session::new(id, params, config, account, shared, (now_ms, number)));
+            let session =
+                Arc::new(Session::new(id, params, self.shared.clone(), account, (now_ms, number, epoch)));
             counts.holders.insert(session.clone(), kept);
             session
         };
         self.shard(session.id()).lock().insert(session.id().clone(), session.clone());
+        if epoch != MOVED {
+            session.copy_description();
+        }
         Ok(session)
     }
 
@@ -165,22 +246,27 @@ impl Sessions {
     /// The session `id` of `principal`. A session of another principal appears not to exist.
     #[must_use]
     pub fn find(&self, id: &str, principal: &Principal, now_ms: u64) -> Option<Arc<Session>> {
-        if id.len() > ID_LENGTH_MAX {
-            return None;
-        }
-        let session = self.shard(id).lock().get(id).cloned()?;
-        if session.params().principal != *principal {
-            return None;
-        }
+        let session =
+            self.get(id).filter(|it| it.params().principal == *principal && !self.is_too_old(it))?;
         session.touch(now_ms);
         Some(session)
     }
 
-    /// Ends `session` and frees everything it held. False if it had ended already.
+    /// The session `id` of any principal, for the node itself.
+    #[must_use]
+    pub fn get(&self, id: &str) -> Option<Arc<Session>> {
+        (id.len() <= ID_LENGTH_MAX).then(|| self.shard(id).lock().get(id).cloned())?
+    }
+
+    /// Ends `session` on this node and frees everything it held. False if it had ended already.
     pub fn end(&self, session: &Arc<Session>) -> bool {
-        if self.shard(session.id()).lock().remove(session.id()).is_none() {
+        let mut shard = self.shard(session.id()).lock();
+        // It may have been rebuilt since.
+        if !shard.get(session.id()).is_some_and(|known| Arc::ptr_eq(known, session)) {
             return false;
         }
+        shard.remove(session.id());
+        drop(shard);
         for uri in session.end().keys() {
             self.unlisten(uri, session);
         }
@@ -197,12 +283,14 @@ impl Sessions {
         true
     }
 
-    /// Ends the sessions of one part of the table that were idle for as long as they may, and returns them;
-    /// parts as in [`Sessions::part`].
-    pub fn sweep(&self, part: usize, now_ms: u64) -> Option<Vec<Arc<Session>>> {
-        let mut sessions = self.part(part)?;
-        sessions.retain(|session| session.is_idle(now_ms) && self.end(session));
-        Some(sessions)
+    /// Whether `session` was idle for as long as it may, or has reached `session.max_age_s`.
+    #[must_use]
+    pub fn is_due(&self, session: &Session, now_ms: u64) -> bool {
+        session.is_idle(now_ms) || self.is_too_old(session)
+    }
+
+    fn is_too_old(&self, session: &Session) -> bool {
+        session.params().created_unix_ms.is_some_and(|created_ms| created_ms < self.oldest_unix_ms())
     }
 
     /// The sessions of one part of the table; parts are numbered from 0 and end with `None`.
@@ -259,7 +347,7 @@ impl Sessions {
     /// Tasks that run for sessions.
     #[must_use]
     pub fn tasks(&self) -> usize {
-        self.tasks.len()
+        self.shared.tasks.len()
     }
 
     /// Memory used by sessions: client descriptions, URIs, and events for replay.
@@ -271,14 +359,16 @@ impl Sessions {
     fn unlisten(&self, uri: &str, session: &Session) {
         let mut listeners = self.listeners.lock();
         if let Some(sessions) = listeners.get_mut(uri) {
-            sessions.remove(session.id());
+            if sessions.get(session.id()).is_some_and(|known| std::ptr::eq(&**known, session)) {
+                sessions.remove(session.id());
+            }
             if sessions.is_empty() {
                 listeners.remove(uri);
             }
         }
     }
 
-    /// By the last byte of the id: ids end with random digits, and invalid ids may fall anywhere.
+    /// By the last bytes of the id: ids end with a random tag, and invalid ids may fall anywhere.
     fn shard(&self, id: &str) -> &Shard {
         let sum = id.bytes().rev().take(4).fold(0_usize, |sum, byte| sum * 31 + usize::from(byte));
         &self.shards[sum % SHARDS]
@@ -289,28 +379,34 @@ impl Sessions {
 mod tests {
     use super::*;
     use crate::config;
-    use crate::mcp::{Id, LEGACY_LATEST, SessionPort};
+    use crate::mcp::{ClientCapabilities, Id, LEGACY_LATEST, SessionPort};
     use crate::session::{EventId, LoggedEvent};
 
     fn sessions(session: config::Session) -> Sessions {
         Sessions::new(
             SessionIds::new(b"", 1),
             Arc::new(ServiceConfig { session, ..ServiceConfig::default() }),
+            Arc::default(),
         )
     }
 
     fn sweep(sessions: &Sessions, now_ms: u64) -> Vec<Arc<Session>> {
-        (0..).map_while(|part| sessions.sweep(part, now_ms)).flatten().collect()
+        (0..)
+            .map_while(|part| sessions.part(part))
+            .flatten()
+            .filter(|it| sessions.is_due(it, now_ms) && sessions.end(it))
+            .collect()
     }
 
     fn params(principal: &str) -> SessionParams {
         SessionParams {
             principal: principal.into(),
             version: LEGACY_LATEST,
-            capabilities: Arc::default(),
+            capabilities: ClientCapabilities::of_flags(0).clone(),
             client_info: None,
             described_bytes: 0,
             address: [127, 0, 0, 1].into(),
+            created_unix_ms: Some(clock::unix_ms()),
         }
     }
 
@@ -318,29 +414,29 @@ mod tests {
     fn the_limits_of_node_and_principal_hold_and_are_given_back() {
         let sessions =
             sessions(config::Session { per_node_max: 3, per_principal_max: 2, ..config::Session::default() });
-        let first = sessions.open(params("a"), 0).unwrap();
-        sessions.open(params("a"), 0).unwrap();
-        assert_eq!(sessions.open(params("a"), 0).err(), Some(Refusal::PrincipalSessionsFull));
-        sessions.open(params("b"), 0).unwrap();
-        assert_eq!(sessions.open(params("c"), 0).err(), Some(Refusal::SessionsFull));
+        let first = sessions.open(None, params("a"), 0).unwrap();
+        sessions.open(None, params("a"), 0).unwrap();
+        assert_eq!(sessions.open(None, params("a"), 0).err(), Some(Refusal::PrincipalSessionsFull));
+        sessions.open(None, params("b"), 0).unwrap();
+        assert_eq!(sessions.open(None, params("c"), 0).err(), Some(Refusal::SessionsFull));
         assert!(sessions.end(&first));
         assert!(!sessions.end(&first), "a session ended twice");
-        sessions.open(params("a"), 0).unwrap();
+        sessions.open(None, params("a"), 0).unwrap();
         assert_eq!(sessions.len(), 3);
     }
 
     #[test]
     fn one_clients_without_credentials_do_not_lock_the_others_out() {
         let sessions = sessions(config::Session { per_principal_max: 1, ..config::Session::default() });
-        sessions.open(params("anonymous"), 0).unwrap();
-        sessions.open(params("anonymous"), 0).unwrap();
+        sessions.open(None, params("anonymous"), 0).unwrap();
+        sessions.open(None, params("anonymous"), 0).unwrap();
     }
 
     #[test]
     fn a_session_that_its_client_never_used_ends_sooner() {
         let sessions = sessions(config::Session::default());
-        let used = sessions.open(params("a"), 0).unwrap();
-        sessions.open(params("a"), 0).unwrap();
+        let used = sessions.open(None, params("a"), 0).unwrap();
+        sessions.open(None, params("a"), 0).unwrap();
         assert!(sessions.find(used.id(), &"a".into(), 0).is_some());
         assert_eq!(sweep(&sessions, 59_999).len(), 0);
         let ended = sweep(&sessions, 60_000);
@@ -351,7 +447,7 @@ mod tests {
     #[test]
     fn a_session_of_another_principal_appears_not_to_exist() {
         let sessions = sessions(config::Session::default());
-        let session = sessions.open(params("alice"), 0).unwrap();
+        let session = sessions.open(None, params("alice"), 0).unwrap();
         assert!(sessions.find(session.id(), &"alice".into(), 0).is_some());
         assert!(sessions.find(session.id(), &"mallory".into(), 0).is_none());
         assert!(sessions.find("1.00", &"alice".into(), 0).is_none());
@@ -362,10 +458,10 @@ mod tests {
     #[test]
     fn idle_sessions_end_on_time_and_open_streams_or_requests_keep_them() {
         let sessions = sessions(config::Session { idle_s: 1, ..config::Session::default() });
-        let idle = sessions.open(params("a"), 0).unwrap();
-        let reading = sessions.open(params("a"), 0).unwrap();
+        let idle = sessions.open(None, params("a"), 0).unwrap();
+        let reading = sessions.open(None, params("a"), 0).unwrap();
         let reader = reading.read(None).unwrap();
-        let busy = sessions.open(params("a"), 0).unwrap();
+        let busy = sessions.open(None, params("a"), 0).unwrap();
         let running = busy.begin(&Id::from_number(1)).ok().unwrap();
         assert!(sweep(&sessions, 999).is_empty());
         let ended = sweep(&sessions, 1_000);
@@ -380,7 +476,7 @@ mod tests {
     #[test]
     fn the_end_of_a_session_frees_streams_subscriptions_and_requests() {
         let sessions = sessions(config::Session::default());
-        let session = sessions.open(params("a"), 0).unwrap();
+        let session = sessions.open(None, params("a"), 0).unwrap();
         assert_eq!(sessions.subscribe(&session, "test://x"), Some(true));
         session.push(bytes::Bytes::from_static(b"kept"));
         let running = session.begin(&Id::from_number(1)).ok().unwrap();
@@ -394,11 +490,39 @@ mod tests {
     }
 
     #[test]
+    fn the_first_change_of_a_new_owner_wins_over_those_that_the_last_one_had_not_copied() {
+        let (home, other) = (sessions(config::Session::default()), sessions(config::Session::default()));
+        let first = home.open(None, params("a"), 0).unwrap();
+        assert!(first.copy().is_none() && home.copies().take_pending().is_empty());
+        assert_eq!(home.subscribe(&first, "copied"), Some(true));
+        let copy = first.copy().unwrap();
+        (0..100).for_each(|uri| _ = home.subscribe(&first, &uri.to_string()));
+        let second = other.open(Some(first.id()), params("a"), 0).unwrap();
+        other.restore(&second, &copy);
+        other.take_over(&second, other.epoch(), 0, Vec::new());
+        assert_eq!(second.copy().map(|it| (it.counter, it.state)), Some((copy.counter, copy.state)));
+        other.unsubscribe(&second, "copied");
+        assert!(second.counter() > first.counter());
+    }
+
+    #[test]
+    fn a_process_that_was_paused_trusts_no_session_until_it_has_fetched_it_again() {
+        let sessions = sessions(config::Session::default());
+        sessions.confirm_epoch(0, 100);
+        let session = sessions.open(None, params("a"), 0).unwrap();
+        assert_eq!([99, 100].map(|now_ms| sessions.is_current(session.id(), now_ms)), [true, false]);
+        sessions.confirm_epoch(100, 200);
+        assert!(!sessions.is_current(session.id(), 100));
+        sessions.take_over(&session, sessions.epoch(), 0, Vec::new());
+        assert!(sessions.is_current(session.id(), 100));
+    }
+
+    #[test]
     fn requests_and_subscriptions_of_a_session_are_bounded() {
         let mut config = ServiceConfig::default();
         config.limits.requests_in_flight = 1;
-        let sessions = Sessions::new(SessionIds::new(b"", 1), Arc::new(config));
-        let session = sessions.open(params("a"), 0).unwrap();
+        let sessions = Sessions::new(SessionIds::new(b"", 1), Arc::new(config), Arc::default());
+        let session = sessions.open(None, params("a"), 0).unwrap();
         let running = session.begin(&Id::from_number(1)).ok().unwrap();
         assert!(session.begin(&Id::from_number(1)).is_err());
         assert!(session.begin(&Id::from_number(2)).is_err());
@@ -414,7 +538,7 @@ mod tests {
     #[tokio::test]
     async fn a_newer_reader_replaces_the_older_and_gets_every_message_once() {
         let sessions = sessions(config::Session::default());
-        let session = sessions.open(params("a"), 0).unwrap();
+        let session = sessions.open(None, params("a"), 0).unwrap();
         let mut old = session.read(None).unwrap();
         session.push(bytes::Bytes::from_static(b"1"));
         let first = old.next().await.unwrap();
@@ -433,8 +557,8 @@ mod tests {
     #[tokio::test]
     async fn a_client_keeps_its_unread_result_while_another_one_fills_the_memory() {
         let sessions = sessions(config::Session { bytes_max: 100_000, ..config::Session::default() });
-        let _full = sessions.open(SessionParams { described_bytes: 99_000, ..params("b") }, 0).unwrap();
-        let session = sessions.open(params("a"), 0).unwrap();
+        let _full = sessions.open(None, SessionParams { described_bytes: 99_000, ..params("b") }, 0).unwrap();
+        let session = sessions.open(None, params("a"), 0).unwrap();
         let (mut reader, result) = (session.open_stream(Id::from_number(7)), vec![b'x'; 5_000]);
         session.write(reader.stream(), LoggedEvent::Message(result.clone().into()), true);
         sessions.drop_unread(sessions.largest().unwrap());

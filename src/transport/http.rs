@@ -362,6 +362,7 @@ impl Protocol for HttpProtocol {
             let client = Client::identify(remote.client(request.headers()).0);
             sign(&mut request, ConnectionInfo { client, connection: None, key: None });
             let (routes, is_whole) = (self.routes.clone(), is_whole.clone());
+            let is_forwarded = self.edge.as_ref().is_some_and(|edge| edge.pipeline.has_successor());
             Box::pin(async move {
                 let refused = || match refusal {
                     Refusal::Blocked => Err(refusal),
@@ -369,6 +370,12 @@ impl Protocol for HttpProtocol {
                 };
                 let is_of_node = refusal != Refusal::Blocked && is_about_the_node(request.uri().path());
                 let is_last = refusal == Refusal::Stopping;
+                // It goes to another node, and its body has the usual limits.
+                if is_last && is_forwarded && request.uri().path().starts_with("/mcp") {
+                    is_whole.store(true, Ordering::Relaxed);
+                    let Ok(response) = routes.call(request.map(Body::new)).await;
+                    return Ok(response);
+                }
                 let (head, body) = request.into_parts();
                 let is_served = is_last || is_of_node;
                 if !(is_served || streamable::is_in_session(&head)) {

@@ -10,7 +10,9 @@ use erlmcp_peer::{Frame, FrameWriter};
 use super::{HttpService, response, sse_pair};
 use crate::auth::ClientKey;
 use crate::net::Activity;
-use crate::pipeline::{Action, EncodedResponse, Events, Forwarded, Part, Reply, StreamEvent, until_written};
+use crate::pipeline::{
+    Action, EncodedResponse, Events, Forwarded, Part, PeerRequest, Reply, StreamEvent, until_written,
+};
 
 /// The response to one forwarded request.
 struct Responding<'a> {
@@ -24,70 +26,67 @@ struct Responding<'a> {
 impl HttpService {
     /// Serves one forwarded `request`; `None` if the response is not sent in whole.
     pub async fn serve_forwarded(self: &Arc<Self>, request: Frame, mut writer: FrameWriter) -> Option<()> {
-        let connection = Arc::<Activity>::default();
+        let Frame { head, body } = request;
+        let forwarded = match serde_json::from_slice(&head).ok()? {
+            PeerRequest::Forwarded(forwarded) => Box::new(forwarded),
+            PeerRequest::Sessions(request) => {
+                let response = self.pipeline.serve_sessions(request, &body)?;
+                return writer.send(Part::End.with(response), true).await.ok();
+            }
+        };
+        drop(head);
+        let (connection, client) = (Arc::<Activity>::default(), forwarded.context.client.key());
         let _serving = connection.begin();
         // On the heap, so that an idle stream does not keep room for it.
-        let replying = Box::pin(self.reply(request, &connection));
-        let (client, reply, violations) = tokio::select! {
+        let replying = Box::pin(self.reply(forwarded, body, &connection));
+        let replied = tokio::select! {
             biased;
-            replied = replying => replied?,
+            replied = replying => replied,
             () = writer.closed() => return None,
         };
         let responding = Responding { service: self, writer, client, connection: &connection };
         tokio::select! {
             biased;
-            sent = responding.send_all(reply, violations) => sent,
+            sent = responding.send_all(replied) => sent,
             _ = connection.leaves() => None,
         }
     }
 
-    /// The client of `request`, the reply, whose events are a stream, and the number of refusals for a rate.
-    /// `None` if it cannot be read.
+    /// The result of [`Pipeline::serve_forwarded`](crate::pipeline::Pipeline::serve_forwarded), whose events are a
+    /// stream.
     async fn reply(
         self: &Arc<Self>,
-        request: Frame,
+        forwarded: Box<Forwarded<'_>>,
+        body: Bytes,
         connection: &Arc<Activity>,
-    ) -> Option<(ClientKey, Reply, u32)> {
-        let Frame { head, body } = request;
-        let Forwarded { context, action } = serde_json::from_slice(&head).ok()?;
-        drop(head);
-        let (pipeline, client) = (&self.pipeline, context.client.key());
+    ) -> Option<(Reply, u32)> {
+        let (pipeline, context) = (&self.pipeline, &forwarded.context);
         let stream_id = context.session_id.as_deref().unwrap_or_default();
-        let served = match action {
-            Action::Message(entry) => {
-                let (reply, violations) = pipeline.receive_forwarded(body, &context, entry).await;
+        let delivered = match forwarded.action {
+            Action::PostBesideSse => sse_pair::deliver(self, stream_id, &context.client, body).await,
+            Action::FailBesideSse => sse_pair::tell(self, stream_id, &context.client, body).await,
+            _ => {
+                let (reply, violations) = pipeline.serve_forwarded(&forwarded, body).await?;
                 let reply = match reply {
                     Reply::Events(events) if !context.takes_stream => Reply::Response(events.result().await),
                     Reply::Events(mut events) => {
-                        let response = events.soon(|| pipeline.output(client, Some(connection))).await;
+                        let response =
+                            events.soon(|| pipeline.output(context.client.key(), Some(connection))).await;
                         response.map_or(Reply::Events(events), Reply::Response)
                     }
                     reply => reply,
                 };
-                return Some((client, reply, violations));
-            }
-            Action::OpenStream(after) => pipeline.open_stream(&context, after.as_deref()).map(Reply::Events),
-            Action::EndSession => pipeline.end_session(&context).map(|()| Reply::Nothing),
-            Action::PostBesideSse => {
-                sse_pair::deliver(self, stream_id, &context.client, body).await.map(|()| Reply::Nothing)
-            }
-            Action::FailBesideSse => {
-                sse_pair::tell(self, stream_id, &context.client, body).await.map(|()| Reply::Nothing)
+                return Some((reply, violations));
             }
         };
-        let reply = match served {
-            Ok(reply) => reply,
-            Err(rejected) => Reply::Response(pipeline.refuse(&context.client, rejected).await),
-        };
-        // These count against the rate here. A client that is blocked for that is soon blocked at its entry too.
-        let is_blocked = pipeline.rates().get().is_some_and(|rates| rates.is_blocked(&context.client));
-        Some((client, reply, is_blocked.into()))
+        Some(pipeline.reply_to_entry(&context.client, delivered.map(|()| Reply::Nothing)).await)
     }
 }
 
 impl Responding<'_> {
     /// `None` if the entry node has given up.
-    async fn send_all(mut self, reply: Reply, violations: u32) -> Option<()> {
+    async fn send_all(mut self, replied: Option<(Reply, u32)>) -> Option<()> {
+        let Some((reply, violations)) = replied else { return self.send(Part::Moved, Bytes::new()).await };
         let result = Part::Response { status: 200, error_code: None, violations };
         let (part, body) = match reply {
             Reply::Events(events) => return self.send_events(events).await,

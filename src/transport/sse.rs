@@ -88,11 +88,10 @@ pub(super) fn encode(event: &StreamEvent) -> Bytes {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::session::EventId;
 
     #[test]
     fn an_event_is_one_line_of_data_whatever_blanks_the_json_has() {
-        let id = EventId { stream: 3, number: 4 };
+        let id = "3-4".into();
         let message = Bytes::from_static(b"{\"a\":\r\n1,\n\"b\":\"x\\n\"}");
         let chunk = encode(&StreamEvent::Message { id: Some(id), retry_ms: None, message });
         assert_eq!(chunk, "event: message\nid: 3-4\ndata: {\"a\":  1, \"b\":\"x\\n\"}\n\n");

@@ -34,7 +34,7 @@ use crate::mcp::{RpcError, code};
 use crate::memory::Charge;
 use crate::monitor::NewTransport;
 use crate::net::Admitted;
-use crate::pipeline::{Action, Pipeline, Rejected, Reply, RequestContext, StreamEvent, Transport};
+use crate::pipeline::{Action, Home, Pipeline, Rejected, Reply, RequestContext, StreamEvent, Transport};
 use crate::util::queue;
 use crate::util::queue::{QueueReceiver, QueueSender};
 use crate::util::timer::Deadline;
@@ -99,7 +99,7 @@ impl Drop for SseStream {
 /// Opens a stream.
 pub(super) fn open(service: &Arc<HttpService>, info: &ConnectionInfo) -> Response {
     let Some(connection) = &info.connection else { return stopping(service) };
-    let id = service.pipeline.sessions().ids().mint();
+    let id = service.pipeline.sessions().ids().mint_for_connection(&info.client.principal);
     let (sender, posted) = queue::bounded(WAITING_MAX);
     service.sse_streams.0.lock().insert(id.clone(), (info.client.principal.clone(), sender));
     let below = info.client.principal.endpoint().map(|name| format!("/{name}")).unwrap_or_default();
@@ -163,7 +163,7 @@ pub(super) async fn post(
     check_content(&parts.headers)?;
     let query = parts.uri.query().unwrap_or_default();
     let id = query.split('&').find_map(|pair| pair.strip_prefix("sessionId=")).unwrap_or_default();
-    let home = service.pipeline.home_of_session(id);
+    let home = service.pipeline.sessions().ids().other_node_of_connection(id, &sender.client.principal);
     if home.is_none() {
         service.sse_streams.find(id, &sender.client)?;
     }
@@ -180,8 +180,12 @@ pub(super) async fn post(
             takes_stream: false,
             headers: Vec::new(),
         };
-        let reply =
-            service.pipeline.forward(home, (Action::PostBesideSse, message), &context, sender.connection());
+        let reply = service.pipeline.forward(
+            Home::Node(home),
+            (Action::PostBesideSse, message),
+            &context,
+            sender.connection(),
+        );
         if let Reply::Response(refusal) = reply.await {
             return Ok(response::json(refusal, service.jitter()));
         }

@@ -22,7 +22,7 @@ use crate::access::{Authenticated, Key, Roles};
 use crate::auth::host_check::OriginError;
 use crate::mcp::refusal::Refusal;
 use crate::mcp::{Era, RpcError};
-use crate::pipeline::{Action, EncodedResponse, Pipeline, Rejected, Reply, RequestContext, Transport};
+use crate::pipeline::{Action, EncodedResponse, Home, Pipeline, Rejected, Reply, RequestContext, Transport};
 use crate::util::clock;
 
 const METHODS: &str = "GET, POST, DELETE, OPTIONS";
@@ -64,7 +64,7 @@ pub(super) async fn guard<F: Future<Output = Result<Response, Rejected>>>(
     let responded = if parts.method == http::Method::OPTIONS {
         // Browsers send it without a credential.
         Ok(preflight(&parts.headers))
-    } else if is_new && is_leaving(service, &sender) && !may_continue(parts) && !is_foreign(service, parts) {
+    } else if is_new && is_leaving(service, &sender) && !may_continue(service, parts) {
         Ok(stopping(service))
     } else {
         match authenticate(service, parts) {
@@ -112,17 +112,12 @@ pub(super) fn is_leaving(service: &HttpService, sender: &ConnectionInfo) -> bool
     is_told && service.pipeline.stop().is_cancelled()
 }
 
-/// Whether a request may belong to a call that runs: a message, or the rest of a stream.
-fn may_continue(parts: &Parts) -> bool {
+/// Whether a node that stops looks at a request: a message, the rest of a stream, or the stream of a session that
+/// goes on at another node.
+fn may_continue(service: &HttpService, parts: &Parts) -> bool {
     let has = |name: &str| parts.headers.contains_key(name);
-    parts.method == http::Method::POST || has(SESSION_ID.as_str()) && has("last-event-id")
-}
-
-/// Whether a request names a session of another node. A node that stops still forwards it, because the session
-/// lives on, and a refusal would end it for many clients.
-fn is_foreign(service: &HttpService, parts: &Parts) -> bool {
-    let id = parts.headers.get(SESSION_ID).and_then(|id| id.to_str().ok());
-    id.is_some_and(|id| service.pipeline.home_of_session(id).is_some())
+    parts.method == http::Method::POST
+        || has(SESSION_ID.as_str()) && (has("last-event-id") || service.pipeline.has_successor())
 }
 
 /// Whether a request brings a message to a session.
@@ -141,7 +136,7 @@ async fn post(
     let form = ResponseForm::of(&parts.headers)
         .ok_or_else(|| not_acceptable("Accept must list application/json and text/event-stream"))?;
     let body = body::message(service, sender, &parts.headers, body).await?;
-    if is_leaving(service, sender) && !Pipeline::is_awaited(&body) && !is_foreign(service, parts) {
+    if is_leaving(service, sender) && !service.pipeline.has_successor() && !Pipeline::is_awaited(&body) {
         return Ok(stopping(service));
     }
     let context = context(service, sender, &parts.headers, form != ResponseForm::JsonOnly);
@@ -197,9 +192,9 @@ async fn get(
         return Err(not_acceptable("Accept must list text/event-stream").into());
     }
     let last_event_id = parts.headers.get("last-event-id").map(|id| id.to_str().unwrap_or("?"));
-    let action = || Action::OpenStream(last_event_id.map(ToOwned::to_owned));
-    if let Some(response) = at_home(service, sender, &context, action).await {
-        return Ok(response);
+    if let Some(home) = service.pipeline.home_of_stream(&context, last_event_id) {
+        let action = Action::OpenStream(last_event_id.map(ToOwned::to_owned));
+        return Ok(at_home(service, sender, &context, (home, action)).await);
     }
     let events = service.pipeline.open_stream(&context, last_event_id)?;
     Ok(sse::response(events, service.config.http.sse_keepalive_ms))
@@ -214,26 +209,26 @@ async fn delete(
     if context.era()? == Era::Modern {
         return Ok(not_allowed("POST, OPTIONS"));
     }
-    if let Some(response) = at_home(service, sender, &context, || Action::EndSession).await {
-        return Ok(response);
+    if let Some(home) = service.pipeline.home_of_session(&context) {
+        return Ok(at_home(service, sender, &context, (home, Action::EndSession)).await);
     }
-    service.pipeline.end_session(&context)?;
+    // On the heap, as every request has room for this future.
+    Box::pin(service.pipeline.delete_session(&context)).await?;
     Ok(response::empty(StatusCode::NO_CONTENT))
 }
 
-/// The response of the session's home to a GET or DELETE; `None` unless that is another node.
+/// The response of the session's home to a GET or DELETE.
 async fn at_home(
     service: &HttpService,
     sender: &ConnectionInfo,
     context: &RequestContext,
-    action: impl FnOnce() -> Action,
-) -> Option<Response> {
-    let home = service.pipeline.home_of_session(context.session_id.as_deref()?)?;
-    Some(match service.pipeline.forward(home, (action(), Bytes::new()), context, sender.connection()).await {
+    (home, action): (Home, Action),
+) -> Response {
+    match service.pipeline.forward(home, (action, Bytes::new()), context, sender.connection()).await {
         Reply::Events(events) => sse::response(events, service.config.http.sse_keepalive_ms),
         Reply::Response(refusal) => response::json(refusal, service.jitter()),
         _ => response::empty(StatusCode::NO_CONTENT),
-    })
+    }
 }
 
 fn context(
@@ -255,7 +250,7 @@ fn context(
     RequestContext {
         transport: Transport::StreamableHttp,
         client: sender.client.clone(),
-        session_id: session_id.and_then(|id| id.to_str().ok()).map(ToOwned::to_owned),
+        session_id: session_id.map(|id| String::from_utf8_lossy(id.as_bytes()).into_owned()),
         takes_stream,
         headers: ours,
     }

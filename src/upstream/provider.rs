@@ -21,7 +21,7 @@ use crate::auth::Principal;
 use crate::mcp::refusal::Refusal;
 use crate::mcp::{
     Caller, Catalog, Era, Event, ListKind, LogLevel, Method, Names, Notification, Provider, RawJson,
-    RawObject, Request, RequestStates, Responder, RpcError, Served,
+    RawObject, Request, RequestStates, Responder, RpcError, Served, SessionPort,
 };
 use crate::util::clock;
 
@@ -291,6 +291,14 @@ impl Provider for UpstreamProvider {
 
     fn retain_principals(&self, exists: &dyn Fn(&Principal) -> bool) {
         self.connections.suspended.retain(exists);
+    }
+
+    fn session_moved(&self, session_key: &str) {
+        self.sessions.iter().for_each(|sessions| sessions.session_moved(session_key));
+    }
+
+    fn end_inherited(&self, session: &dyn SessionPort) {
+        self.sessions.iter().for_each(|sessions| sessions.end_inherited(session));
     }
 
     fn session_ended(&self, session_key: &str) {

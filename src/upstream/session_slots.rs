@@ -179,8 +179,7 @@ impl<T: SlotContent> SlotTable<T> {
     /// The least recently used session of `client`.
     fn idle_longest(&self, client: ClientKey) -> Option<Box<str>> {
         let of_client = self.by_key.iter().filter(|(_, slot)| slot.client == client);
-        let idle =
-            of_client.filter(|(_, slot)| slot.running.load(Ordering::Relaxed) == 0 && !slot.is_needed());
+        let idle = of_client.filter(|(_, slot)| !slot.is_in_use() && !slot.is_needed());
         idle.min_by_key(|(_, slot)| slot.last_used.load(Ordering::Relaxed)).map(|(key, _)| key.clone())
     }
 
@@ -197,6 +196,11 @@ impl<T: SlotContent> SlotTable<T> {
 }
 
 impl<T> SessionSlot<T> {
+    /// Whether a request uses it.
+    pub(super) fn is_in_use(&self) -> bool {
+        self.running.load(Ordering::Relaxed) > 0
+    }
+
     /// Runs a start in its turn. A start costs CPU time, so there are few at once, and the clients that
     /// wait take turns. A long start does not delay the others.
     pub(super) async fn in_turn<R>(&self, start: impl Future<Output = R>) -> R {

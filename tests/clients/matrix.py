@@ -3,7 +3,7 @@
 
 usage: tests/clients/matrix.py [LIBRARY ...]        all, or those of the list: python3 tests/clients/matrix.py --list
 Environments are made below target/clients and kept. Needs the built programs (cargo build --workspace). Exit code 1 if anything
-differs from what is expected; what a session of the older revisions meets when its node restarts is expected as it is today.
+differs from what is expected; every client must go on after a restart of its node.
 """
 
 import json
@@ -18,26 +18,24 @@ sys.path.insert(0, str(ROOT / "tests" / "e2e"))
 
 from node import Node, free_port_base, program, request, wait_for  # noqa: E402
 
-# What the next call after a restart of the node gives.
-TERMINATED, GOES_ON = "Session terminated", "well"
-# Name: what pip installs, the story's way to speak, that next call.
+# Name: what pip installs, and the story's way to speak.
 LIBRARIES = {
-    "mcp-1.9": (["mcp==1.9.4", "pydantic==2.11.*"], "sdk1", TERMINATED),
-    "mcp-1.14": (["mcp==1.14.1", "pydantic==2.11.*"], "sdk1", TERMINATED),
-    "mcp-1.26": (["mcp==1.26.0"], "sdk1", TERMINATED),
-    "mcp-1.30": (["mcp==1.30.0"], "sdk1", TERMINATED),
-    "mcp-2-legacy": (["mcp==2.3.0"], "sdk2-legacy", "session"),
-    "mcp-2": (["mcp==2.3.0"], "sdk2-auto", GOES_ON),
-    "rmcp-legacy": ([], "rmcp-legacy", GOES_ON),
-    "rmcp": ([], "rmcp-auto", GOES_ON),
-    "fastmcp-2": (["fastmcp==2.14.*"], "fastmcp", TERMINATED),
-    "fastmcp-4": (["fastmcp==4.2.*"], "fastmcp", GOES_ON),
-    "langchain": (["langchain-mcp-adapters==0.3.*", "mcp==1.30.0"], "langchain", GOES_ON),
-    "pydantic-ai": (["pydantic-ai-slim[mcp]==2.*", "mcp==2.3.0"], "pydantic_ai", GOES_ON),
-    "openai-agents": (["openai-agents==0.24.*", "mcp==2.3.0"], "openai_agents", GOES_ON),
-    "mcp-use": (["mcp-use==1.7.*", "mcp==1.30.0"], "mcp_use", TERMINATED),
-    "google-adk": (["google-adk==2.13.*", "mcp==2.3.0"], "google_adk", "session"),
-    "smolagents": (["smolagents==1.26.*", "mcpadapt==0.1.19", "mcp[ws]==1.30.0"], "smolagents", TERMINATED),
+    "mcp-1.9": (["mcp==1.9.4", "pydantic==2.11.*"], "sdk1"),
+    "mcp-1.14": (["mcp==1.14.1", "pydantic==2.11.*"], "sdk1"),
+    "mcp-1.26": (["mcp==1.26.0"], "sdk1"),
+    "mcp-1.30": (["mcp==1.30.0"], "sdk1"),
+    "mcp-2-legacy": (["mcp==2.3.0"], "sdk2-legacy"),
+    "mcp-2": (["mcp==2.3.0"], "sdk2-auto"),
+    "rmcp-legacy": ([], "rmcp-legacy"),
+    "rmcp": ([], "rmcp-auto"),
+    "fastmcp-2": (["fastmcp==2.14.*"], "fastmcp"),
+    "fastmcp-4": (["fastmcp==4.2.*"], "fastmcp"),
+    "langchain": (["langchain-mcp-adapters==0.3.*", "mcp==1.30.0"], "langchain"),
+    "pydantic-ai": (["pydantic-ai-slim[mcp]==2.*", "mcp==2.3.0"], "pydantic_ai"),
+    "openai-agents": (["openai-agents==0.24.*", "mcp==2.3.0"], "openai_agents"),
+    "mcp-use": (["mcp-use==1.7.*", "mcp==1.30.0"], "mcp_use"),
+    "google-adk": (["google-adk==2.13.*", "mcp==2.3.0"], "google_adk"),
+    "smolagents": (["smolagents==1.26.*", "mcpadapt==0.1.19", "mcp[ws]==1.30.0"], "smolagents"),
 }
 SERVERS_OF_SDK_1 = ["mcp==1.30.0", "mcp-proxy", "mcp-server-time==2025.9.25", "mcp-server-sqlite==2025.4.25"]
 SERVERS_OF_SDK_2 = ["mcp==2.3.0", "mcp-server-git", "mcp-server-fetch"]
@@ -103,7 +101,7 @@ def real_servers(folder):
 
 def try_library(name, node, python=None):
     """Steps that went another way than expected, and all steps."""
-    packages, way, after_restart = LIBRARIES[name]
+    packages, way = LIBRARIES[name]
     python = python or (environment(name, packages) if packages else sys.executable)
     story = [python, Path(__file__).with_name("story.py"), way, f"{node.url}/mcp"]
     env = {**os.environ, "RMCP_CLIENT": str(program("rmcp-client"))} if way.startswith("rmcp") else None
@@ -118,7 +116,7 @@ def try_library(name, node, python=None):
             process.stdin.flush()
             continue
         steps[step["step"]] = step["seen"] or ("well" if step["right"] else "wrong")
-        is_right = after_restart in step["seen"] if step["step"] == "after restart" else step["right"]
+        is_right = "well" in step["seen"] if step["step"] == "after restart" else step["right"]
         if not is_right:
             wrong.append(step)
     _, log = process.communicate(timeout=30)

@@ -166,9 +166,7 @@ def test_calls_at_a_stopped_home_get_an_error_and_the_sessions_go_on(cluster, se
             list(stream)
         (link,) = cluster.status(ENTRY)["links"]
         assert link["node"] == HOME and link["failed"] > CALLS and link["problem"], link
-        # No error status, because that would end the client.
-        assert clients[1].ask(clients[1].call("busy__echo"))["error"]["data"] == {"node": HOME, "mayHaveRun": False}
-        assert [list(stream) for stream in open_streams(clients[:1])] == [[]]
+        assert "result" in clients[1].ask(clients[1].call("busy__echo")), "another node has taken over"
         posted = beside_sse.call("busy__echo")
         assert request(f"{cluster.url(ENTRY)}{beside_sse.path}", posted, {"Content-Type": "application/json"})[0] == 200
     finally:
@@ -362,13 +360,13 @@ def test_a_node_that_stops_lets_forwarded_calls_finish(stopped, new_cluster, tmp
         with deadline([other]):
             assert list(stream) == []
         response = at(other, cluster, ENTRY).ask(other.call("busy__echo"))
-        assert "result" in response if stopped == ENTRY else "stopping" in response["error"]["message"], response
+        assert "result" in response, response
         at(client, cluster, THIRD).tell({"id": asked["id"], "result": ANSWER})
         assert "result" in client.response(call)
         wait_for("the node has stopped", lambda: not os.path.exists(f"/proc/{pid}") or is_zombie(pid))
         if stopped == HOME:
             assert cluster.cli("remove", "--id", str(HOME), "--dead", "--now").returncode == 0
-            wait_for("the sessions of a removed node are unknown", lambda: without_message(cluster, THIRD, client, "GET")[0] == 404)
+            assert "result" in client.ask(client.call("busy__echo")), "the sessions of a removed node go on"
 
 
 class Recorder(socketserver.ThreadingTCPServer):

@@ -70,7 +70,12 @@ def test_a_node_that_stops_waits_for_the_response_to_a_suspended_call(entry, new
     asked, pid = send(cluster.url(2), "old__ask", {}), cluster.pid(2)
     os.kill(pid, signal.SIGTERM)
     body, headers = tool_request("old__echo", {})
-    wait_for("node 2 refuses new calls", lambda: request(f"{cluster.url(2)}/mcp", body.encode(), headers)[0] == 503)
+
+    def is_forwarded():
+        assert request(f"{cluster.url(2)}/mcp", body.encode(), headers)[0] == 200
+        return any(link["forwarded"] for link in cluster.status(2)["links"])
+
+    wait_for("node 2 leaves new calls to other nodes", is_forwarded)
     answers = {key: {"action": "accept", "content": {"name": "Ada"}} for key in asked["inputRequests"]}
     result = send(cluster.url(entry), "old__ask", {}, requestState=asked["requestState"], inputResponses=answers)
     assert result["answered"]["content"]["name"] == "Ada"

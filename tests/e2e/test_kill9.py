@@ -3,7 +3,7 @@
 Four rounds by default; `ERLMCP_KILL_ROUNDS=100` runs more, `ERLMCP_KILL_SEED` repeats the choices of a run.
 
 The writes set drain flags of members. Every log entry is either such a write, the first entry of a term, or about shares of the
-connection limit, which nodes count. A node repeats a drain on purpose if the leader ended before its response, as that is harmless.
+connection limit and nodes that are up or down, which nodes count. A node repeats a drain on purpose if the leader ended before its response, as that is harmless.
 So the length of the log on a node that survived the round shows a lost or repeated write.
 """
 

@@ -1,78 +1,21 @@
 """Four nodes behind nginx with round robin, configured as in docs/guides/load-balancers.md: the conformance suite and the official SDKs."""
 
 import collections
-import contextlib
 import json
-import os
-import re
-import shutil
 import subprocess
 import sys
 import threading
 
 import pytest
-from node import ROOT, RUN_TIMEOUT, TIMEOUT, Cluster, free_port_base, need, program, request, running, tool_request, wait_for
+from balancers import Nginx
+from node import ROOT, RUN_TIMEOUT, TIMEOUT, Cluster, program, request, running, tool_request, wait_for
 from test_conformance import SUITES, expect_all, fixture_server, tool_names
 
 sys.path.insert(0, str(ROOT / "tests" / "clients"))
 
 import matrix  # noqa: E402
 
-GUIDE = (ROOT / "docs/guides/load-balancers.md").read_text()
 PROGRESS_CALLS, INPUT_CALLS, AT_ONCE = 1_000, 100, 20
-# Added to the configuration of the guide: files in the directory of the test, and a log of where each request went.
-OWN_FILES = """
-    log_format routes '$upstream_addr $http_mcp_session_id$arg_sessionId';
-    access_log routes.txt routes;
-""" + "".join(f"    {kind}_temp_path {kind};\n" for kind in ("client_body", "proxy", "fastcgi", "uwsgi", "scgi"))
-
-
-class Nginx:
-    """nginx in front of a cluster."""
-
-    def __init__(self, cluster):
-        self.cluster, self.port = cluster, free_port_base(1)
-        self.directory, self.url = cluster.directory / f"nginx{self.port}", f"http://localhost:{self.port}/mcp"
-
-    def configuration(self):
-        (text,) = re.findall(r"^```nginx\n(.*?)^```$", GUIDE, re.DOTALL | re.MULTILINE)
-        text = re.sub(r"10\.0\.0\.(\d):8080", lambda found: f"127.0.0.1:{self.cluster.base + int(found[1]) - 1}", text)
-        return text.replace("listen 8000;", f"listen 127.0.0.1:{self.port};").replace("\nhttp {", "\nhttp {" + OWN_FILES)
-
-    @contextlib.contextmanager
-    def started(self):
-        found = shutil.which("nginx") or shutil.which("nginx", path="/usr/sbin")
-        need(found, "no nginx: install the package nginx")
-        self.directory.mkdir()
-        (self.directory / "nginx.conf").write_text(self.configuration())
-        # The workers of root would run as a user who cannot write to this directory.
-        settings = "daemon off; pid nginx.pid;" + (" user root;" if os.geteuid() == 0 else "")
-        process = subprocess.Popen([found, "-p", self.directory, "-c", "nginx.conf", "-e", "stderr", "-g", settings])
-        try:
-            wait_for("nginx", lambda: process.poll() is not None or request(self.url))
-            assert process.poll() is None, "nginx has ended"
-            yield self
-        finally:
-            process.terminate()
-            process.wait(TIMEOUT)
-
-    def routes(self):
-        """(node, session id or "") of each finished request that was not repeated."""
-        lines = re.findall(r"^127\.0\.0\.1:(\d+) -?(\S*?)-?$", (self.directory / "routes.txt").read_text(), re.MULTILINE)
-        return [(int(port) - self.cluster.base + 1, session) for port, session in lines]
-
-    @contextlib.contextmanager
-    def round_robin(self):
-        """Asserts that each node gets its part of the requests in the block. Yields a set, which gets the ids of their sessions."""
-        before, sessions = len(self.routes()), set()
-        yield sessions
-        routes = self.routes()[before:]
-        counts = collections.Counter(node for node, _ in routes)
-        assert all(counts[node] > len(routes) / 5 for node in self.cluster.ids()), counts
-        # A stream of an earlier test may end late, so one request does not count as a session.
-        sessions.update(session for session, count in collections.Counter(session for _, session in routes).items() if session and count > 2)
-        is_forwarded = [not session.startswith(f"{node}.") for node, session in routes if session in sessions]
-        assert sum(is_forwarded) >= len(is_forwarded) / 2, "most requests of sessions went to the node of their session"
 
 
 @pytest.fixture(scope="module")

@@ -105,7 +105,7 @@ def test_a_drained_node_refuses_new_clients_until_it_is_undrained(new_node):
     assert request(f"{node.url}/readyz?drain=404")[0] == 200
     session = initialize(node)[1]["Mcp-Session-Id"]
     said = node.run("drain", "--id", "1")
-    assert said.returncode == 0 and "status --id 1" in said.stdout, said
+    assert said.returncode == 0 and "drain --id 1 --wait" in said.stdout, said
     wait_for("drained", lambda: request(f"{node.url}/readyz")[0] == 503)
     assert [request(f"{node.url}{path}")[0] for path in ("/readyz?drain=404", "/health?x=1&drain=404")] == [404, 404]
     assert request(f"{node.url}/readyz?drain=40")[0] == 503

@@ -1,9 +1,11 @@
 //! Every message passes the phases `authorize` and `record` exactly once: each method of the table, in both
 //! eras, over all transports, alone and in a batch.
 
+use std::borrow::Cow;
+
 use erlmcp::auth;
 use erlmcp::mcp::{Era, METHOD_NAMES, Method, raw};
-use erlmcp::pipeline::{self, Entry, Reply, RequestContext};
+use erlmcp::pipeline::{self, Action, Entry, Forwarded, Reply, RequestContext};
 use erlmcp::telemetry::metrics::Metric;
 use serde_json::{Value, json};
 
@@ -87,7 +89,9 @@ async fn a_forwarded_call_is_authorized_and_recorded_at_its_home_but_not_counted
     let context: RequestContext = serde_json::from_str(raw(&context).get()).unwrap();
     assert_eq!(context.client.principal, "ada".into());
     let call = raw(&message(&Method::ToolsCall, Era::Modern)).into_bytes();
-    let (reply, _) = server.edge.pipeline().receive_forwarded(call, &context, Entry::default()).await;
+    let forwarded =
+        Forwarded { context: Cow::Owned(context), action: Action::Message(Entry::default()), claim: None };
+    let (reply, _) = server.edge.pipeline().serve_forwarded(&forwarded, call).await.unwrap();
     let Reply::Events(events) = reply else { panic!("it is no call") };
     assert_eq!(
         (events.result().await.error_code, server.fake.served(), counts(&server)),

@@ -2,7 +2,11 @@
 
 use std::net::IpAddr;
 
+use erlmcp::session::SessionIds;
 use erlmcp::telemetry::metrics::Metric;
+use proptest::prelude::*;
+use proptest::strategy::ValueTree as _;
+use proptest::test_runner::TestRunner;
 use serde_json::json;
 
 use crate::fake::{call, request, until};
@@ -24,6 +28,32 @@ async fn ping(server: &Server, session: &str) -> u16 {
 }
 
 #[tokio::test]
+async fn altered_shortened_and_foreign_ids_all_get_the_same_404() {
+    let server = Server::start().await;
+    let (id, mut wire) = (server.session().await, server.wire().await);
+    let params = server.edge.pipeline().sessions().get(&id).unwrap().params().clone();
+    let of_other = erlmcp::session::SessionParams { principal: "key:other".into(), ..params.clone() };
+    let (own, foreign) = (SessionIds::new(b"secret", 7), SessionIds::new(b"foreign", 7));
+    let mut ids: Vec<_> =
+        [own.mint(&of_other), own.mint_for_connection(&params.principal), foreign.mint(&params)]
+            .map(|it| it.to_string())
+            .into();
+    let (edits, mut runner) =
+        ((0..=id.len(), prop_oneof![0..3_usize, 0..id.len()], "[!-~é]{0,2}"), TestRunner::default());
+    for _ in 0..300 {
+        let (at, removed, put) = edits.new_tree(&mut runner).unwrap().current();
+        ids.push([&id[..at], &put, id.get(at + removed..).unwrap_or_default()].concat());
+    }
+    let ping = request(1, "ping", &json!({}));
+    let unknown = wire.legacy("7.unknown", &ping).await;
+    for bad in ids.iter().filter(|bad| **bad != id) {
+        let reply = wire.legacy(bad, &ping).await;
+        assert_eq!((reply.status, &reply.body), (404, &unknown.body), "{bad}");
+    }
+    assert_eq!(wire.legacy(&own.mint(&params), &ping).await.status, 200, "an id of the cluster is enough");
+}
+
+#[tokio::test]
 async fn an_address_that_takes_all_sessions_loses_its_own_and_blocks_no_other() {
     let server = Server::with(|config| config.session.per_node_max = 4).await;
     let honest = server.session().await;
@@ -34,9 +64,13 @@ async fn an_address_that_takes_all_sessions_loses_its_own_and_blocks_no_other() 
     let idle = hostile_session(&server, &initialize(VERSION)).await;
     hostile_session(&server, &initialize(VERSION)).await;
     let newcomer = server.session().await;
-    for (session, status) in [(&honest, 200), (&newcomer, 200), (&with_stream, 200), (&idle, 404)] {
-        assert_eq!(ping(&server, session).await, status, "{session}");
+    for session in [&honest, &newcomer, &with_stream] {
+        assert_eq!(ping(&server, session).await, 200, "{session}");
     }
+    assert_eq!(
+        (server.fake.ended.lock().unwrap().clone(), server.total(Metric::SessionsRebuilt)),
+        (vec![idle], 0)
+    );
     assert_eq!((server.total(Metric::SessionsOpen), server.total(Metric::SessionsEvicted)), (4, 1));
 }
 

@@ -12,6 +12,11 @@ fn session_headers(session: &str) -> [(&str, &str); 2] {
     [("mcp-session-id", session), ("mcp-protocol-version", "2025-11-25")]
 }
 
+/// `<stream>-<number>` from the id of `event`.
+fn place(event: &SseEvent) -> Option<&str> {
+    event.id.as_ref()?.split(':').nth(1)
+}
+
 /// Opens the session's own stream and reads its first event.
 async fn listen(server: &Server, session: &str) -> (Wire, SseEvent) {
     resume(server, session, None).await
@@ -38,16 +43,16 @@ async fn messages_before_the_result_make_a_primed_stream_that_ends_with_it() {
     wire.stream().await;
     let priming = wire.event().await.unwrap();
     assert_eq!((priming.data.as_deref(), priming.retry), (Some(""), Some(3000)));
-    assert_eq!(priming.id.as_deref(), Some("1-0"));
+    assert_eq!(place(&priming), Some("1-0"));
     let mut ids = Vec::new();
     for n in 0..2 {
         let event = wire.event().await.unwrap();
         assert_eq!(event.json()["params"]["progress"], n);
-        ids.push(event.id.unwrap());
+        ids.push(place(&event).unwrap().to_owned());
     }
     let result = wire.event().await.unwrap();
     assert_eq!(result.json()["id"], 1);
-    ids.push(result.id.unwrap());
+    ids.push(place(&result).unwrap().to_owned());
     assert_eq!(ids, ["1-1", "1-2", "1-3"]);
     assert_eq!(wire.event().await, None);
     let next = wire.legacy(&session, &call(2, "echo", &json!({}))).await;
@@ -73,7 +78,7 @@ async fn older_clients_get_no_events_without_data() {
         wire.stream().await;
         let opening = spoken(&mut wire).await.unwrap();
         assert_eq!(opening.json()["params"]["progress"], 0);
-        assert_eq!((opening.id.as_deref(), opening.retry), (Some("1-1"), Some(3000)));
+        assert_eq!((place(&opening), opening.retry), (Some("1-1"), Some(3000)));
         let result = spoken(&mut wire).await.unwrap();
         assert_eq!((result.json()["id"].as_u64(), result.retry), (Some(1), None));
         assert_eq!(spoken(&mut wire).await, None);
@@ -174,25 +179,55 @@ async fn a_server_may_hang_up_and_deliver_the_rest_later() {
 async fn a_resumed_stream_replays_only_itself_and_only_what_followed() {
     let server = Server::start().await;
     let (session, mut wire) = (server.session().await, server.wire().await);
+    let mut events = Vec::new();
     for id in [1, 2] {
         wire.send_post(&session_headers(&session), &call(id, "progress", &json!({ "count": 2 }))).await;
         wire.stream().await;
-        while wire.event().await.is_some() {}
+        while let Some(event) = wire.event().await {
+            events.push(event);
+        }
     }
-    let (mut wire, opening) = resume(&server, &session, Some("2-1")).await;
-    assert_eq!(opening.id.as_deref(), Some("2-1"));
+    let after = events.iter().find(|event| place(event) == Some("2-1")).unwrap();
+    let (mut wire, opening) = resume(&server, &session, after.id.as_deref()).await;
+    assert_eq!(place(&opening), Some("2-1"));
     assert_eq!(wire.message().await.unwrap().json()["params"]["progress"], 1);
     assert_eq!(wire.message().await.unwrap().json()["id"], 2);
     assert_eq!(wire.event().await, None);
-    for (unknown, code, reason) in
-        [("99-0", -32_600, "no events are stored"), ("x", -32_600, "Last-Event-ID is")]
-    {
-        let mut headers = session_headers(&session).to_vec();
-        headers.push(("last-event-id", unknown));
-        let reply = server.wire().await.other("GET", &headers).await;
-        assert_eq!(reply.error(), (400, code), "{unknown}");
-        assert!(reply.body.contains(reason), "{reply:?}");
-    }
+    let mut headers = session_headers(&session).to_vec();
+    headers.push(("last-event-id", "x"));
+    let reply = server.wire().await.other("GET", &headers).await;
+    assert_eq!(reply.error(), (400, -32_600));
+    assert!(reply.body.contains("Last-Event-ID is"), "{reply:?}");
+}
+
+#[tokio::test]
+async fn a_stream_that_is_lost_ends_with_an_error_and_never_with_the_response_to_another_request() {
+    let server = Server::start().await;
+    let (session, mut wire) = (server.session().await, server.wire().await);
+    let mut first_event = async |id| {
+        wire.send_post(&session_headers(&session), &call(id, "progress", &json!({}))).await;
+        wire.stream().await;
+        let first = wire.event().await.unwrap();
+        while wire.event().await.is_some() {}
+        first
+    };
+    let lost = first_event(41).await;
+    server.edge.pipeline().sweep(clock::monotonic_ms() + 1_800_001).await;
+    let expect_error = async |after: &str| {
+        let (mut wire, event) = resume(&server, &session, Some(after)).await;
+        assert_eq!(
+            (&event.json()["id"], &event.json()["error"]["data"]["mayHaveRun"]),
+            (&json!(41), &json!(true))
+        );
+        assert_eq!(wire.event().await, None);
+    };
+    let after = lost.id.as_deref().unwrap();
+    expect_error(after).await;
+    // The rebuilt session has a stream with the same number.
+    assert_eq!(place(&first_event(42).await), place(&lost));
+    expect_error(after).await;
+    expect_error(&after.replacen('7', "8", 1)).await;
+    assert_eq!(server.fake.served(), 2);
 }
 
 #[tokio::test]
@@ -245,7 +280,7 @@ async fn the_sessions_own_stream_gets_list_changes_and_what_it_subscribed_to() {
     let server = Server::start().await;
     let (session, mut wire) = (server.session().await, server.wire().await);
     let (mut stream, opening) = listen(&server, &session).await;
-    assert_eq!(opening.id.as_deref(), Some("0-0"));
+    assert_eq!(place(&opening), Some("0-0"));
     server.fake.change_tools();
     assert_eq!(stream.message().await.unwrap().json()["method"], "notifications/tools/list_changed");
     server.fake.change_resources();
@@ -278,11 +313,11 @@ async fn unread_messages_wait_for_the_stream_and_arrive_exactly_once() {
         assert_eq!(first.message().await.unwrap().json()["params"]["n"], n);
     }
     let (mut second, opening) = listen(&server, &session).await;
-    assert_eq!(opening.id.as_deref(), Some("0-3"));
+    assert_eq!(place(&opening), Some("0-3"));
     assert_eq!(first.event().await, None, "the replaced stream went on");
     wire.legacy(&session, &call(2, "push", &json!({}))).await;
     assert_eq!(second.message().await.unwrap().json()["params"]["n"], 0);
-    let (mut third, _) = resume(&server, &session, Some("0-2")).await;
+    let (mut third, _) = resume(&server, &session, Some(&opening.id.unwrap().replace(":0-3", ":0-2"))).await;
     assert_eq!(third.message().await.unwrap().json()["params"]["n"], 2);
     assert_eq!(third.message().await.unwrap().json()["params"]["n"], 0);
 }
@@ -319,7 +354,7 @@ async fn the_end_of_a_session_frees_its_streams_calls_and_memory() {
 }
 
 #[tokio::test]
-async fn idle_sessions_end_unless_their_stream_is_open() {
+async fn idle_sessions_are_freed_unless_their_stream_is_open() {
     let server = Server::start().await;
     let pipeline = server.edge.pipeline();
     let (idle, listening) = (server.session().await, server.session().await);
@@ -327,9 +362,32 @@ async fn idle_sessions_end_unless_their_stream_is_open() {
     let later = clock::monotonic_ms() + 1_800_001;
     pipeline.sweep(later).await;
     assert_eq!(server.fake.ended.lock().unwrap().as_slice(), std::slice::from_ref(&idle));
-    assert_eq!(server.wire().await.legacy(&idle, &call(1, "echo", &json!({}))).await.status, 404);
+    assert_eq!(pipeline.sessions().len(), 1);
     assert_eq!(server.wire().await.legacy(&listening, &call(1, "echo", &json!({}))).await.status, 200);
     drop(stream);
+}
+
+#[tokio::test]
+async fn a_session_that_was_freed_comes_back_with_its_subscriptions_and_a_deleted_one_does_not() {
+    let server = Server::start().await;
+    let (session, mut wire) = (server.session().await, server.wire().await);
+    for (verb, uri) in
+        [("subscribe", "test://one"), ("subscribe", "test://two"), ("unsubscribe", "test://one")]
+    {
+        wire.legacy(&session, &request(1, &format!("resources/{verb}"), &json!({ "uri": uri }))).await;
+    }
+    let pipeline = server.edge.pipeline();
+    pipeline.sweep(clock::monotonic_ms() + 1_800_001).await;
+    assert!(pipeline.sessions().is_empty());
+    let (mut stream, _) = listen(&server, &session).await;
+    assert_eq!(stream.message().await.unwrap().json()["params"]["uri"], "test://two", "it may have changed");
+    for uri in ["test://one", "test://two"] {
+        server.fake.emit(Event::ResourceUpdated { uri: uri.into() });
+    }
+    assert_eq!(stream.message().await.unwrap().json()["params"]["uri"], "test://two");
+    assert_eq!(server.wire().await.other("DELETE", &session_headers(&session)).await.status, 204);
+    assert_eq!(wire.legacy(&session, &call(1, "echo", &json!({}))).await.status, 404);
+    assert!(pipeline.sessions().is_empty());
 }
 
 #[tokio::test]

@@ -14,7 +14,7 @@ use crate::id::{BudgetName, Incarnation, NodeId};
 use crate::limits::{Budget, Limits, is_whole};
 use crate::members::MemberClaim;
 use crate::share::{LeaseId, Opening, Renewal};
-use crate::wire::{ACCESS_VERSION, LedgerError};
+use crate::wire::{ACCESS_VERSION, LedgerError, PRESENCE_VERSION};
 
 /// A change put to the ledger.
 ///
@@ -132,6 +132,18 @@ pub enum Command {
     },
     /// Writes a part of the roles file.
     WriteRoles(RolesPart),
+    /// Records that a member is up. Only that member writes it.
+    SetUp {
+        /// Its id.
+        node: NodeId,
+        /// A random number of its process, above 0.
+        run: u32,
+    },
+    /// Records that a member is silent or stops.
+    SetDown {
+        /// Its id.
+        node: NodeId,
+    },
 }
 
 impl Command {
@@ -154,13 +166,23 @@ impl Command {
             Self::AddKey { .. } => "add_key",
             Self::RemoveKey { .. } => "remove_key",
             Self::WriteRoles(_) => "write_roles",
+            Self::SetUp { .. } => "set_up",
+            Self::SetDown { .. } => "set_down",
         }
     }
 
     /// Whether nodes write this command by themselves, without an operator.
     #[must_use]
-    pub const fn is_about_shares(&self) -> bool {
-        matches!(self, Self::Open(_) | Self::Renew { .. } | Self::Expire { .. } | Self::SetTargets { .. })
+    pub const fn is_automatic(&self) -> bool {
+        matches!(
+            self,
+            Self::Open(_)
+                | Self::Renew { .. }
+                | Self::Expire { .. }
+                | Self::SetTargets { .. }
+                | Self::SetUp { .. }
+                | Self::SetDown { .. }
+        )
     }
 
     /// Whether the command changes who may use what.
@@ -179,6 +201,8 @@ impl Command {
         matches!(
             self,
             Self::SetDraining { .. }
+                | Self::SetUp { .. }
+                | Self::SetDown { .. }
                 | Self::SetLimit { .. }
                 | Self::SetLease { .. }
                 | Self::SetGuaranteed { .. }
@@ -192,6 +216,7 @@ impl Command {
     pub fn version(&self) -> u32 {
         match self {
             Self::AddKey { .. } | Self::RemoveKey { .. } | Self::WriteRoles(_) => ACCESS_VERSION,
+            Self::SetUp { .. } | Self::SetDown { .. } => PRESENCE_VERSION,
             Self::SetGuaranteed { .. } | Self::Open(Opening { guaranteed: Some(_), .. }) => 3,
             // Older members could not keep to it.
             Self::SetBudget { budget: Some(budget), .. } if budget.is_limited() => 3,

@@ -17,7 +17,7 @@ use crate::limits::{BUDGET_NAMES_MAX, Budget, Limits};
 use crate::members::{self, MEMBERS_MAX, MemberClaim, MemberRecord};
 use crate::receipt::{Reason, Receipt};
 use crate::share::Share;
-use crate::wire::{ACCESS_VERSION, GUARANTEE_VERSION, STATE_VERSION, value_to_json};
+use crate::wire::{ACCESS_VERSION, GUARANTEE_VERSION, PRESENCE_VERSION, STATE_VERSION, value_to_json};
 
 /// The longest cluster id, in bytes.
 const CLUSTER_ID_BYTES_MAX: usize = 64;
@@ -157,7 +157,11 @@ impl Ledger {
             Command::RemoveMember { node, incarnation, dead, now } => {
                 self.remove_member(*node, *incarnation, *dead, *now)
             }
-            Command::SetDraining { node, draining } => self.set_draining(*node, *draining),
+            Command::SetDraining { node, draining } => {
+                self.change_member(*node, |it| it.draining = *draining)
+            }
+            Command::SetUp { node, run } => self.change_member(*node, |it| (it.down, it.run) = (false, *run)),
+            Command::SetDown { node } => self.change_member(*node, |it| it.down = true),
             Command::SetLimit { budget_name: None, connections } => {
                 let Some(connections) = *connections else {
                     return Err(out_of_range("the cluster's connection limit cannot be removed"));
@@ -240,6 +244,7 @@ impl Ledger {
         let has_access = !self.keys.is_empty() || self.roles.is_some();
         if self.shares.values().any(|share| share.start > 0) && claim.reads < GUARANTEE_VERSION
             || has_access && claim.reads < ACCESS_VERSION
+            || self.members.values().any(|it| it.down || it.run > 0) && claim.reads < PRESENCE_VERSION
         {
             return Err(out_of_range(
                 "this node's release is older than the cluster's; update this node first",
@@ -284,11 +289,12 @@ impl Ledger {
         Ok(share.into_iter().chain([member]).collect())
     }
 
-    fn set_draining(&mut self, node: NodeId, draining: bool) -> Outcome {
+    fn change_member(&mut self, node: NodeId, change: impl FnOnce(&mut MemberRecord)) -> Outcome {
         let Some(member) = self.members.get(&node) else {
             return Err(Reason::NotAMember { node });
         };
-        let record = MemberRecord { draining, ..member.clone() };
+        let mut record = member.clone();
+        change(&mut record);
         Ok(self.write_member(node, record))
     }
 

@@ -35,4 +35,4 @@ pub use receipt::{Reason, Receipt};
 pub use share::{
     Amount, Grant, Guarantee, Instance, LeaseId, Opening, RENEWALS_MAX, Renewal, Share, longer_lease,
 };
-pub use wire::{GUARANTEE_VERSION, LedgerError, VERSION};
+pub use wire::{GUARANTEE_VERSION, LedgerError, PRESENCE_VERSION, VERSION};

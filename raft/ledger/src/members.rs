@@ -42,6 +42,11 @@ fn is_first(version: &u32) -> bool {
     *version == first_version()
 }
 
+#[allow(clippy::trivially_copy_pass_by_ref, reason = "serde asks so")]
+fn is_zero(run: &u32) -> bool {
+    *run == 0
+}
+
 impl MemberClaim {
     /// The first error of the claim, as text.
     pub(crate) fn problem(&self) -> Option<&'static str> {
@@ -73,6 +78,12 @@ pub struct MemberRecord {
     pub incarnation: Incarnation,
     /// An operator has drained the member.
     pub draining: bool,
+    /// The member is silent or stops, so others serve its sessions.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub down: bool,
+    /// The number of its process that was up last; 0 before the first. A new one has lost its memory.
+    #[serde(default, skip_serializing_if = "is_zero")]
+    pub run: u32,
     /// A name for people; may be empty.
     pub name: String,
     /// Log index at which it became a member.
@@ -90,15 +101,17 @@ impl MemberRecord {
             http_address: claim.http_address.clone(),
             incarnation: claim.incarnation,
             draining: false,
+            down: false,
+            run: 0,
             name: claim.name.clone(),
             joined_at: index,
             reads: claim.reads,
         }
     }
 
-    /// The record after the same member moved; keeps the drain flag and the join index.
+    /// The record after the same member moved; keeps what the claim does not say.
     pub(crate) fn moved(&self, claim: &MemberClaim) -> Self {
-        Self { draining: self.draining, joined_at: self.joined_at, ..Self::new(claim, self.joined_at) }
+        Self { draining: self.draining, down: self.down, run: self.run, ..Self::new(claim, self.joined_at) }
     }
 
     /// Whether the claim equals the recorded member.

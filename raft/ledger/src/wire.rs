@@ -17,7 +17,11 @@ use crate::command::Command;
 /// | 2 | shares: `open`, `renew`, `expire`, `set_targets`; `remove_member` with `now` |
 /// | 3 | guaranteed shares: `open` and `renew` with `guaranteed`, `set_guaranteed`; budgets with `per_s` |
 /// | 4 | access: `add_key`, `remove_key`, `write_roles` |
-pub const VERSION: u32 = 4;
+/// | 5 | presence: `set_up`, `set_down` |
+pub const VERSION: u32 = 5;
+
+/// The first version that records whether a member is up.
+pub const PRESENCE_VERSION: u32 = 5;
 
 /// The first version with API keys and roles.
 pub(crate) const ACCESS_VERSION: u32 = 4;
@@ -120,12 +124,12 @@ mod tests {
 
     #[test]
     fn a_command_of_a_newer_release_is_a_clear_error() {
-        let Err(error) = Command::from_json(br#"{"v":5,"do":{"teleport":{"node":1}}}"#) else {
+        let Err(error) = Command::from_json(br#"{"v":6,"do":{"teleport":{"node":1}}}"#) else {
             panic!("a newer command was read");
         };
         assert_eq!(
             error.to_string(),
-            "a command is of version 5, this release knows up to 4; update this node first"
+            "a command is of version 6, this release knows up to 5; update this node first"
         );
         assert!(matches!(
             Command::from_json(br#"{"v":1,"do":{"teleport":{"node":1}}}"#),

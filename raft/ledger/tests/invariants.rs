@@ -52,6 +52,8 @@ fn command() -> impl Strategy<Value = Command> {
             }
         ),
         3 => (0u64..5, any::<bool>()).prop_map(|(node, draining)| Command::SetDraining { node, draining }),
+        1 => (0u64..5, 1u32..3).prop_map(|(node, run)| Command::SetUp { node, run }),
+        1 => (0u64..5).prop_map(|node| Command::SetDown { node }),
         3 => (proptest::option::of(budget_name()), proptest::option::of(0u32..20))
             .prop_map(|(budget_name, connections)| Command::SetLimit { budget_name, connections }),
         1 => (proptest::option::of(2_000u32..5_000), 0u32..200_000, 0u32..100_000).prop_map(

@@ -122,6 +122,14 @@ impl StreamPool {
         }
     }
 
+    /// Sends a `request` of this node itself, and reads the body of its response, which is one frame. It does
+    /// not count as forwarded. `None` if there is no response.
+    pub async fn call(&self, node: NodeId, target: &Target, request: Frame) -> Option<Bytes> {
+        let mut reader = self.exchange(&self.link(node), 0, target, request).await.ok()?;
+        let (_, length) = reader.head(usize::MAX).await.ok()?;
+        reader.copy(length).await.ok()
+    }
+
     async fn exchange(
         &self,
         link: &Arc<Link>,

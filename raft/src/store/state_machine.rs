@@ -142,7 +142,7 @@ impl StateMachine {
             let receipt = match entry.payload {
                 EntryPayload::Blank => Receipt::Done,
                 EntryPayload::Normal(command) => {
-                    self.share_entries += u64::from(command.is_about_shares());
+                    self.share_entries += u64::from(command.is_automatic());
                     changes_access |= command.changes_access();
                     let (receipt, changes) = ledger.apply(entry.log_id.index(), &command);
                     writes.extend(changes.into_iter().map(state_write));

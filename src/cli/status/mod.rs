@@ -13,6 +13,7 @@ use serde::de::DeserializeOwned;
 use crate::api::{Members, Status};
 
 pub(super) use self::draw::tone_of_state;
+pub(super) use self::wait::until_empty;
 use super::args::{ClientArgs, HealthcheckArgs, StatusArgs};
 use super::client::{self, Candidate};
 use super::error::CliError;

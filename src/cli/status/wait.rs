@@ -1,4 +1,4 @@
-//! `status --wait`: polls one node until every node reports a healthy cluster.
+//! `status --wait` and `drain --wait`: poll one node until the reports of the nodes say what is wanted.
 //!
 //! Each node sends its view of the cluster with its metrics, so the command needs to reach only one of them.
 //! A report counts if it arrived after the wait began: an older one may be of a process that has ended since.
@@ -7,9 +7,9 @@ use std::time::Duration;
 
 use serde::Deserialize as _;
 
-use super::not_a_node;
-use crate::api::{Health, Member, State, Status};
-use crate::cli::client;
+use super::{PATH, not_a_node};
+use crate::api::{Health, Member, MemberReport, State, Status};
+use crate::cli::client::{self, Candidate};
 use crate::cli::error::CliError;
 use crate::cli::http::{CallError, HttpResponse};
 use crate::cli::paint::{print_error, printable};
@@ -28,6 +28,30 @@ const PROGRESS_INTERVAL_MS: u64 = 5_000;
 pub(super) async fn until_healthy<F: Future<Output = Result<(String, HttpResponse), CliError>>>(
     get: impl Fn() -> F,
     seconds: u32,
+) -> Result<(String, HttpResponse), CliError> {
+    until(get, seconds, "the cluster is not healthy", obstacles).await
+}
+
+/// Waits until the drained `node` has no sessions and no calls, and other nodes have all its changes.
+///
+/// # Errors
+/// As [`until_healthy`].
+pub(in crate::cli) async fn until_empty(
+    candidates: &[Candidate],
+    node: u64,
+    seconds: u32,
+) -> Result<(), CliError> {
+    let failure = format!("node {node} is drained, but not empty");
+    let left = |status: &Status, age_ms_max| left_on(status, node, age_ms_max).into_iter().collect();
+    until(|| client::get(candidates, PATH), seconds, &failure, left).await.map(drop)
+}
+
+/// The first response of `get` without `obstacles`, which get the highest age of a report that counts.
+async fn until<F: Future<Output = Result<(String, HttpResponse), CliError>>>(
+    get: impl Fn() -> F,
+    seconds: u32,
+    failure: &str,
+    obstacles: impl Fn(&Status, u64) -> Vec<String>,
 ) -> Result<(String, HttpResponse), CliError> {
     let began_ms = clock::monotonic_ms();
     let mut progress_ms = PROGRESS_INTERVAL_MS;
@@ -54,13 +78,27 @@ pub(super) async fn until_healthy<F: Future<Output = Result<(String, HttpRespons
             Err(error) => return Err(error),
         };
         if is_last {
-            return Err(CliError::Found(format!("the cluster is not healthy after {seconds} s: {missing}")));
+            return Err(CliError::Found(format!("{failure} after {seconds} s: {missing}")));
         }
         if waited_ms >= progress_ms {
             print_error(&format!("waiting: {missing}"));
             progress_ms = waited_ms + PROGRESS_INTERVAL_MS;
         }
         tokio::time::sleep(POLL_INTERVAL).await;
+    }
+}
+
+/// What keeps `node` from being empty.
+fn left_on(status: &Status, node: u64, age_ms_max: u64) -> Option<String> {
+    let report =
+        status.members.iter().find(|member| member.id == node).and_then(|member| member.report.as_ref());
+    // A node that is still ready has not seen the drain.
+    match report.filter(|report| report.age_ms <= age_ms_max && !report.not_ready_because.is_empty()) {
+        None => Some(format!("node {node} has not reported yet")),
+        Some(MemberReport { sessions: 0, calls: 0, copies_pending: 0, .. }) => None,
+        Some(MemberReport { sessions, calls, copies_pending, .. }) => Some(format!(
+            "on node {node}: sessions {sessions}, calls in flight {calls}, sessions not copied yet {copies_pending}"
+        )),
     }
 }
 

@@ -139,6 +139,14 @@ metrics! {
         SessionsOpened: Counter = "erlmcp_sessions_opened";
         /// Sessions that were evicted
         SessionsEvicted: Counter = "erlmcp_sessions_evicted";
+        /// Sessions that this node has taken over, or rebuilt after an eviction or a restart
+        SessionsRebuilt: Counter = "erlmcp_sessions_rebuilt";
+        /// Copies of sessions that this node holds, including those of ended sessions
+        SessionCopies: Gauge = "erlmcp_session_copies";
+        /// Copies of sessions that were evicted
+        SessionCopiesEvicted: Counter = "erlmcp_session_copies_evicted";
+        /// Sessions with changes that are not copied to another node yet
+        SessionCopiesPending: Gauge = "erlmcp_session_copies_pending";
         /// Memory charged to clients, by budget: requests, responses, sessions or listeners
         ClientMemory: Gauge by "budget" = "erlmcp_client_memory_bytes";
         /// Notifications dropped because their clients read too slowly

@@ -5,6 +5,7 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
+use erlmcp_peer::random;
 use serde::Serialize;
 
 use crate::mcp::{
@@ -16,6 +17,10 @@ use crate::upstream::catalog::ServerDescription;
 use crate::upstream::failure::Failure;
 
 use super::{McpClient, RequestTable};
+
+/// Request ids in a continued session begin at a random number between this and twice this. So they differ from
+/// those of the last node, whose calls may still run, and fit into 32 bits.
+const RESUMED_IDS: u64 = 1 << 29;
 
 impl McpClient {
     /// `server/discover`: the features of the upstream in the modern era.
@@ -53,6 +58,25 @@ impl McpClient {
         self.transport.on_initialized();
         self.is_legacy.store(true, Ordering::Relaxed);
         Ok(description)
+    }
+
+    /// In place of `initialize` on a connection that continues a session. False if the upstream has lost it.
+    ///
+    /// # Errors
+    /// The upstream does not respond.
+    pub(in crate::upstream) async fn resume(self: &Arc<Self>, within: Duration) -> Result<bool, Failure> {
+        let last_id = u64::from(u32::from_be_bytes(random::bytes())) % RESUMED_IDS + RESUMED_IDS;
+        self.own_requests.continue_after(last_id);
+        match self.ask(Era::Legacy, Method::Ping, RawObject::new(), within).await {
+            Ok(_) | Err(Failure::Refused(_)) => {
+                self.transport.on_initialized();
+                self.is_legacy.store(true, Ordering::Relaxed);
+                Ok(true)
+            }
+            Err(Failure::SessionForgotten) => Ok(false),
+            Err(failure) if failure.meaning().is_outage => Err(failure),
+            Err(_) => Ok(false),
+        }
     }
 }
 

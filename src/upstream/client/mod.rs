@@ -30,8 +30,8 @@ use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
 
 use crate::mcp::{
-    Caller, Era, Id, Message, Method, Notification, RawJson, RawObject, Request, Response, RpcError, code,
-    parse,
+    Caller, Era, Id, Message, Method, Notification, RawJson, RawObject, Request, Response, RpcError,
+    SessionHandle, code, parse,
 };
 
 use super::failure::{Failure, HttpRefusal, too_long};
@@ -125,6 +125,21 @@ impl McpClient {
     /// Process id of the upstream, where it is a child.
     pub(super) fn pid(&self) -> Option<u32> {
         self.transport.pid()
+    }
+
+    /// See [`Transport::reopened`].
+    pub(super) async fn reopened(&self) {
+        self.transport.reopened().await;
+    }
+
+    /// See [`Transport::handle`].
+    pub(super) fn handle(&self) -> Option<SessionHandle> {
+        self.transport.handle()
+    }
+
+    /// Leaves its session to another node, if that can continue it.
+    pub(super) fn leave(&self) {
+        self.handle().inspect(|_| self.transport.leave());
     }
 
     fn requests(&self) -> &Arc<RequestTable> {

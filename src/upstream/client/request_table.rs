@@ -142,6 +142,11 @@ impl RequestTable {
         Ok(id)
     }
 
+    /// Numbers the next requests from above `last_id`.
+    pub(super) fn continue_after(&self, last_id: u64) {
+        self.open.lock().last_id = last_id;
+    }
+
     /// The peer answers `id` with `result`, which may be a task: before [`RequestTable::take`], so that its
     /// owner is known throughout.
     pub(super) fn responded(&self, id: u64, result: &RawJson) {

@@ -10,7 +10,7 @@ use tokio_util::task::TaskTracker;
 
 use super::subscriptions::Subscriptions;
 use crate::api::HealthState;
-use crate::mcp::{Caller, Era, LogLevel, Method, Notification, RequestStates, RpcError};
+use crate::mcp::{Caller, Era, LogLevel, Method, Notification, RequestStates, RpcError, SessionHandle};
 use crate::upstream::bridge::SuspendedCalls;
 use crate::upstream::catalog::{ListChanges, ServerDescription};
 use crate::upstream::client::{McpClient, NotificationSink, RequestTable, handshake, wants};
@@ -18,7 +18,7 @@ use crate::upstream::failure::Failure;
 use crate::upstream::health::HealthCell;
 use crate::upstream::health::availability::EraAvailability;
 use crate::upstream::health::backoff::{Backoff, jitter};
-use crate::upstream::transport::Connector;
+use crate::upstream::transport::{Connection, Connector};
 use crate::upstream::upstream_state::UpstreamState;
 
 /// Shortest time between starts of a failing child if calls request them.
@@ -117,15 +117,29 @@ impl Connections {
         &self,
         caller: &Caller,
     ) -> Result<(Arc<McpClient>, ServerDescription), Failure> {
-        let connection = self.connector.connect(false).await?;
-        let (state, changes) = (self.state.clone(), self.changes.clone());
-        let sink = Arc::new(SessionSink { state, changes, caller: caller.clone() });
-        let client = McpClient::start(self.state.clone(), connection, sink);
+        let client = self.client_for(caller, self.connector.connect(false).await?);
         let params = handshake::initialize_for(caller);
         match client.initialize(params, &self.all_requests, self.state.options.start_timeout()).await {
             Ok(description) => Ok((client, description)),
             Err(failure) => Err(given_up(&client, failure).await),
         }
+    }
+
+    /// Continues the session `handle` of a client; `None` if the upstream has lost it.
+    pub(crate) async fn resume_for(
+        &self,
+        caller: &Caller,
+        handle: &SessionHandle,
+    ) -> Result<Option<Arc<McpClient>>, Failure> {
+        let Some(connection) = self.connector.resume(handle) else { return Ok(None) };
+        let client = self.client_for(caller, connection);
+        Ok(client.resume(self.state.options.start_timeout()).await?.then_some(client))
+    }
+
+    fn client_for(&self, caller: &Caller, connection: Connection) -> Arc<McpClient> {
+        let (state, changes) = (self.state.clone(), self.changes.clone());
+        let sink = Arc::new(SessionSink { state, changes, caller: caller.clone() });
+        McpClient::start(self.state.clone(), connection, sink)
     }
 
     /// The shared connection for `era`. Waits for a first start, or a new try at a URL, in bounded time.

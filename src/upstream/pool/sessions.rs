@@ -7,10 +7,14 @@
 //!
 //! With `instances = "session"` the upstream keeps state for the session. If the connection is lost, the
 //! session's next call gets an error that says so, and the one after it opens a new connection.
+//!
+//! A session that has moved between nodes continues its session at a URL. A process cannot move, so it counts as
+//! lost.
 
 use std::pin::Pin;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::time::Duration;
 
 use parking_lot::Mutex;
 use tokio::sync::Semaphore;
@@ -20,7 +24,7 @@ use super::connections::Connections;
 use super::subscriptions::Subscriptions;
 use crate::config::Instances;
 use crate::mcp::{
-    Caller, Method, Notification, RawJson, RawObject, Request, Responder, RpcError, SessionPort,
+    Caller, Era, Method, Notification, RawJson, RawObject, Request, Responder, RpcError, SessionPort,
 };
 use crate::upstream::client::McpClient;
 use crate::upstream::failure::Failure;
@@ -35,6 +39,8 @@ const CHILD_ENDS_AT_ONCE: usize = 2;
 const SESSION_ENDS_AT_ONCE: usize = 64;
 /// Shortest time between two warnings about evictions at one upstream: any client can cause them.
 const WARN_INTERVAL_MS: u64 = 60_000;
+/// Interval at which the connection of a session that has moved is checked for running requests.
+const MOVED_CHECK: Duration = Duration::from_millis(100);
 
 /// Connection of one session.
 pub(crate) struct SessionConnection {
@@ -42,6 +48,10 @@ pub(crate) struct SessionConnection {
     newest: Mutex<Option<Arc<McpClient>>>,
     /// The connection that has the state of the session's calls so far, if the upstream keeps state.
     stateful: Mutex<Option<Arc<McpClient>>>,
+    /// The session had state at the upstream before it came here, and that is gone.
+    is_inherited_state_lost: AtomicBool,
+    /// The session has moved to another node.
+    is_left: AtomicBool,
     subscriptions: Arc<Subscriptions>,
     ended: CancellationToken,
 }
@@ -52,7 +62,7 @@ impl SlotContent for SessionConnection {
     }
 
     fn has_state(&self) -> bool {
-        self.stateful.lock().is_some()
+        self.stateful.lock().is_some() || self.is_inherited_state_lost.load(Ordering::Relaxed)
     }
 }
 
@@ -60,6 +70,7 @@ impl SessionConnection {
     /// Whether the connection with the session's state has ended. Each loss is reported once.
     fn take_loss(&self) -> bool {
         self.stateful.lock().take_if(|client| client.closed().is_cancelled()).is_some()
+            | self.is_inherited_state_lost.swap(false, Ordering::Relaxed)
     }
 
     fn now(&self) -> Option<Arc<McpClient>> {
@@ -122,6 +133,35 @@ impl SessionConnections {
         }
     }
 
+    /// Leaves the session's connection to another node, and ends it here after its running requests.
+    pub(crate) fn session_moved(&self, key: &str) {
+        let Some(slot) = self.slots.remove(key) else { return };
+        slot.subscriptions.leave();
+        slot.is_left.store(true, Ordering::SeqCst);
+        slot.newest.lock().iter().for_each(|client| client.leave());
+        let unused = async move {
+            while slot.is_in_use() {
+                tokio::time::sleep(MOVED_CHECK).await;
+            }
+            slot.ended.cancel();
+        };
+        self.connections.tasks.spawn(self.connections.stop.clone().run_until_cancelled_owned(unused));
+    }
+
+    /// Ends the session at the upstream that `session` has inherited and not continued.
+    pub(crate) fn end_inherited(&self, session: &dyn SessionPort) {
+        let at = session.at_upstream(self.connections.state.name());
+        let handle = at.handle.filter(|_| at.is_inherited);
+        let Some(connection) = handle.and_then(|handle| self.connections.connector.resume(&handle)) else {
+            return;
+        };
+        let ends = self.ends.clone();
+        self.connections.tasks.spawn(async move {
+            connection.transport.on_initialized();
+            in_turn(&ends, connection.transport.close("the session ended".into())).await;
+        });
+    }
+
     /// Serves one request on the session's connection, which is opened if necessary.
     pub(crate) async fn call(
         self: &Arc<Self>,
@@ -140,19 +180,24 @@ impl SessionConnections {
         let slot = Arc::new(self.slot(caller, session, method)?);
         let uri = request.params.text("uri").filter(|_| *method == Method::ResourcesSubscribe);
         let subscription = uri.and_then(|uri| slot.subscriptions.hold(&uri, caller.key(), 100).ok());
+        // No client reads the response to a subscription that the node renews.
+        let reports_loss = self.reports_loss(method) && responder.accepts_requests();
         let mut response = Err(Failure::SessionForgotten);
         // An upstream that has forgotten the session has not looked at the request: once more, in a new one.
         for _ in 0..2 {
             let open = slot.now();
-            if self.reports_loss(method) && slot.take_loss() {
-                return Err(self.state_gone(method, "its process or connection ended"));
-            }
+            let report_loss = || match reports_loss && slot.take_loss() {
+                true => Err(self.state_gone(session, method, "its process or connection ended")),
+                false => Ok(()),
+            };
+            report_loss()?;
             let client = match open {
                 Some(client) => client,
                 None => self.opened(&slot, caller, session, method).await?,
             };
-            if self.reports_loss(method) {
-                slot.stateful.lock().get_or_insert_with(|| client.clone());
+            report_loss()?;
+            if reports_loss && slot.stateful.lock().replace(client.clone()).is_none() {
+                session.change_at_upstream(state.name(), &|at| at.has_state = true);
             }
             response = match &subscription {
                 Some(subscription) => subscription.taken(&client).await.map(|()| RawObject::new().to_raw()),
@@ -186,7 +231,10 @@ impl SessionConnections {
             && !matches!(method, Method::SetLevel | Method::TasksList)
     }
 
-    fn state_gone(&self, method: &Method, cause: &str) -> RpcError {
+    fn state_gone(&self, session: &Arc<dyn SessionPort>, method: &Method, cause: &str) -> RpcError {
+        if self.reports_loss(method) {
+            session.change_at_upstream(self.connections.state.name(), &|at| at.has_state = false);
+        }
         let reason = format!("the state of this session is gone, because {cause}; the next call starts anew");
         self.connections.state.down(method, &reason)
     }
@@ -216,14 +264,14 @@ impl SessionConnections {
     }
 
     /// The error for a request whose session gets no slot.
-    fn no_slot(&self, session_key: &str, method: &Method, none: NoSlot) -> RpcError {
+    fn no_slot(&self, session: &Arc<dyn SessionPort>, method: &Method, none: NoSlot) -> RpcError {
         match none {
             NoSlot::Refused(limit) => self.connections.state.no_session(method, limit, &self.slots, self.key),
             NoSlot::Evicted(limit) => {
                 if self.reports_loss(method) {
-                    self.slots.forget_eviction(session_key);
+                    self.slots.forget_eviction(session.key());
                 }
-                self.state_gone(method, &format!("it was evicted ({})", self.keys_of(limit)))
+                self.state_gone(session, method, &format!("it was evicted ({})", self.keys_of(limit)))
             }
         }
     }
@@ -298,12 +346,14 @@ impl SessionConnections {
                 attempts: tokio::sync::Mutex::new(attempts),
                 newest: Mutex::default(),
                 stateful: Mutex::default(),
+                is_inherited_state_lost: AtomicBool::new(false),
+                is_left: AtomicBool::new(false),
                 subscriptions: Arc::default(),
                 ended: session.ended().child_token(),
             }
         };
         let taken = self.slots.take(session.key(), caller.key(), new);
-        let TakenSlot { slot, evicted } = taken.map_err(|none| self.no_slot(session.key(), method, none))?;
+        let TakenSlot { slot, evicted } = taken.map_err(|none| self.no_slot(session, method, none))?;
         if let Some((evicted, limit)) = evicted {
             self.count_eviction(limit);
             evicted.ended.cancel();
@@ -325,15 +375,18 @@ impl SessionConnections {
         if slot.ended.is_cancelled() {
             return Err(Failure::Closed("the session ended".into()));
         }
-        let (client, description) = self.connections.open_for(caller).await?;
-        let level = session.log_level().filter(|_| description.has_capability("logging"));
+        let (client, has_logging) = self.connect(caller, session, slot).await?;
         *slot.newest.lock() = Some(client.clone());
+        if slot.is_left.load(Ordering::SeqCst) || session.has_moved() {
+            client.leave();
+        }
         let end =
             end_in_time(client.clone(), self.connections.clone(), slot.ended.clone(), self.ends.clone());
         let (all, caller, session) = (self.clone(), caller.clone(), session.clone());
         let (open, subscriptions) = (client.clone(), slot.subscriptions.clone());
         self.connections.tasks.spawn(async move {
             let state = &all.connections.state;
+            let level = || session.log_level().filter(|_| has_logging);
             let missed =
                 |uri: &str| state.push(&caller, &Method::ResourceUpdated, RawObject::one("uri", uri));
             tokio::select! {
@@ -343,6 +396,39 @@ impl SessionConnections {
             all.reopen(&caller, &session).await;
         });
         Ok(client)
+    }
+
+    /// Continues the session that `session` has inherited, or else opens a new one. Also returns whether the
+    /// upstream has a log level.
+    async fn connect(
+        &self,
+        caller: &Caller,
+        session: &Arc<dyn SessionPort>,
+        slot: &SessionConnection,
+    ) -> Result<(Arc<McpClient>, bool), Failure> {
+        let state = &self.connections.state;
+        let at = Some(session.at_upstream(state.name())).filter(|at| at.is_inherited).unwrap_or_default();
+        let resumed = match &at.handle {
+            Some(handle) => self.connections.resume_for(caller, handle).await?,
+            None => None,
+        };
+        let (client, has_logging) = match resumed {
+            Some(client) => {
+                *slot.stateful.lock() = at.has_state.then(|| client.clone());
+                (client, state.catalogs.newest(Era::Legacy).capabilities.0.get("logging").is_some())
+            }
+            None => {
+                let (client, description) = self.connections.open_for(caller).await?;
+                slot.is_inherited_state_lost.fetch_or(at.has_state, Ordering::Relaxed);
+                (client, description.has_capability("logging"))
+            }
+        };
+        let (handle, is_inherited) =
+            (client.handle(), slot.is_left.load(Ordering::SeqCst) || session.has_moved());
+        session.change_at_upstream(state.name(), &|at| {
+            (at.handle, at.is_inherited) = (handle.clone(), is_inherited)
+        });
+        Ok((client, has_logging))
     }
 
     /// Opens the connection again for a client that only listens, and makes no call that would do it.

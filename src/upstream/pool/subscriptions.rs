@@ -49,6 +49,8 @@ struct Wanted {
     changed: BTreeSet<Arc<str>>,
     /// Number of resources that each client has wanted first.
     by_client: HashMap<ClientKey, usize>,
+    /// Another node continues the session with its subscriptions, so none may be ended.
+    is_left: bool,
 }
 
 /// Clients that want one resource.
@@ -96,6 +98,11 @@ impl Subscriptions {
     fn ask_for(&self, changed: &mut BTreeSet<Arc<str>>, uri: &Arc<str>) {
         changed.insert(uri.clone());
         self.changed.notify_one();
+    }
+
+    /// Ends no more subscriptions at the upstream.
+    pub(crate) fn leave(&self) {
+        self.state.lock().is_left = true;
     }
 
     /// Whether no client wants anything.
@@ -148,9 +155,23 @@ impl Subscriptions {
         interest.is_taken && std::mem::take(&mut interest.has_missed)
     }
 
-    /// Sets the log level and subscribes at an upstream that knows sessions, on a new connection. Follows
-    /// each change from then on. Calls `missed` for resources that may have changed meanwhile. Never ends.
+    /// Sets the log level and subscribes at an upstream that knows sessions, on a new connection and after a
+    /// break of its stream. Follows each change from then on. Calls `missed` for resources that may have changed meanwhile. Never ends.
     pub(crate) async fn follow(
+        &self,
+        client: &Arc<McpClient>,
+        level: impl Fn() -> Option<LogLevel>,
+        missed: impl Fn(&str),
+    ) {
+        loop {
+            tokio::select! {
+                () = client.reopened() => {}
+                () = self.follow_from_start(client, level(), &missed) => {}
+            }
+        }
+    }
+
+    async fn follow_from_start(
         &self,
         client: &Arc<McpClient>,
         level: Option<LogLevel>,
@@ -259,7 +280,7 @@ impl Drop for Subscription {
                 }
             }
             // Otherwise resources that come and go would pile up while the upstream is down.
-            match state.uris.remove(&self.uri).is_some_and(|interest| interest.is_asked) {
+            match state.uris.remove(&self.uri).is_some_and(|interest| interest.is_asked && !state.is_left) {
                 true => self.all.ask_for(&mut state.changed, &self.uri),
                 false => _ = state.changed.remove(&self.uri),
             }
@@ -270,8 +291,8 @@ impl Drop for Subscription {
 /// Keeps a shared connection in line with the log level and the resources that clients want. Never ends.
 pub(crate) async fn keep_in_line(connections: &Connections, shared: &SharedConnection) {
     let tell = |uri: &str| connections.state.tell(Event::ResourceUpdated { uri: uri.into() });
-    let level = *connections.log_level.lock();
-    let by_session = async |era, level| {
+    let by_session = async |era| {
+        let level = move || connections.log_level.lock().filter(|_| era == Era::Legacy);
         if shared.legacy.is_some() {
             connections.subscriptions(era).follow(&shared.client, level, tell).await;
         }
@@ -280,13 +301,11 @@ pub(crate) async fn keep_in_line(connections: &Connections, shared: &SharedConne
         match &shared.modern {
             Some(description) => listen(connections, shared, description, tell).await,
             // Clients asked before the node knew that it speaks only the other era.
-            None if !connections.state.catalogs.may_support(Era::Modern) => {
-                by_session(Era::Modern, None).await
-            }
+            None if !connections.state.catalogs.may_support(Era::Modern) => by_session(Era::Modern).await,
             None => {}
         }
     };
-    tokio::join!(modern, by_session(Era::Legacy, level), std::future::pending::<()>());
+    tokio::join!(modern, by_session(Era::Legacy), std::future::pending::<()>());
 }
 
 /// Holds one `subscriptions/listen` while there is something to listen for. Never ends.

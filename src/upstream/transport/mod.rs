@@ -13,7 +13,7 @@ use bytes::Bytes;
 use futures_util::future::BoxFuture;
 use futures_util::stream::BoxStream;
 
-use crate::mcp::{Era, Request, Version};
+use crate::mcp::{Era, Request, SessionHandle, Version};
 
 use super::failure::Failure;
 
@@ -80,6 +80,20 @@ pub(super) trait Transport: Send + Sync + 'static {
         true
     }
 
+    /// Resolves when the stream of the upstream's own messages is open again after a break. The upstream may have
+    /// restarted, and still accept the session without its subscriptions.
+    fn reopened(&self) -> BoxFuture<'_, ()> {
+        Box::pin(std::future::pending())
+    }
+
+    /// What another node needs to continue its session; `None` if none can.
+    fn handle(&self) -> Option<SessionHandle> {
+        None
+    }
+
+    /// Another node continues the session: take no more of the upstream's own messages, and do not end it.
+    fn leave(&self) {}
+
     /// Process id of the upstream, where it is a child.
     fn pid(&self) -> Option<u32> {
         None
@@ -94,6 +108,12 @@ pub(super) trait Transport: Send + Sync + 'static {
 pub(super) trait Connector: Send + Sync + 'static {
     /// Opens one. `is_shared`: it is the node's own, for whatever belongs to no session of a client.
     fn connect(&self, is_shared: bool) -> BoxFuture<'_, Result<Connection, Failure>>;
+
+    /// Opens one that continues the session `handle`; `None` if this transport cannot. The session is ended with the
+    /// connection only after [`Transport::on_initialized`].
+    fn resume(&self, _handle: &SessionHandle) -> Option<Connection> {
+        None
+    }
 
     /// Uses an older transport from now on, if there is one that was not tried yet.
     fn fall_back(&self) -> bool {

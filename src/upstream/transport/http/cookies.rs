@@ -19,6 +19,14 @@ const COOKIES_MAX: usize = 50;
 pub(super) struct Cookies(Arc<Mutex<BTreeMap<String, String>>>);
 
 impl Cookies {
+    pub(super) fn all(&self) -> BTreeMap<String, String> {
+        self.0.lock().clone()
+    }
+
+    pub(super) fn replace(&self, all: BTreeMap<String, String>) {
+        *self.0.lock() = all;
+    }
+
     /// Keeps the cookies that a response sets, and drops those that it deletes.
     pub(super) fn keep(&self, response: &HeaderMap) {
         for cookie in response.get_all(SET_COOKIE).iter().filter_map(|line| line.to_str().ok()) {

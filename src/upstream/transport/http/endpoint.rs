@@ -120,6 +120,11 @@ impl Endpoint {
         Endpoint { uri, moved: Arc::default(), ..self.clone() }
     }
 
+    /// Its cookies, if it belongs to a session.
+    pub(super) fn cookies(&self) -> Option<&Cookies> {
+        self.cookies.as_ref()
+    }
+
     /// A copy for one session, with cookies of its own.
     pub(super) fn for_session(&self) -> Endpoint {
         Endpoint { cookies: Some(Cookies::default()), ..self.clone() }

@@ -25,11 +25,23 @@ pub(super) fn messages(session: Arc<HttpSession>) -> IncomingStream {
         events: None,
         had_stream: false,
         is_first: true,
+        is_paused: false,
         last_event_id: None,
         retry_ms: None,
         backoff: Backoff::new(BACKOFF_MS),
     };
-    unfold(stream, |mut stream| async { Some((stream.next().await, stream)) }).boxed()
+    let next = |mut stream: GetStream| async {
+        let left = stream.session.left.clone();
+        match left.run_until_cancelled(stream.next()).await {
+            Some(next) => Some((next, stream)),
+            // Many upstreams allow one such stream, and the next node needs it. Running calls go on.
+            None => {
+                drop(stream);
+                std::future::pending().await
+            }
+        }
+    };
+    unfold(stream, next).boxed()
 }
 
 struct GetStream {
@@ -37,6 +49,8 @@ struct GetStream {
     events: Option<Box<EventStream>>,
     had_stream: bool,
     is_first: bool,
+    /// The last event only named the pause, so the upstream ends the stream on purpose.
+    is_paused: bool,
     last_event_id: Option<String>,
     retry_ms: Option<u64>,
     backoff: Backoff,
@@ -54,6 +68,7 @@ impl GetStream {
                 continue;
             };
             self.backoff.reset();
+            self.is_paused = event.retry_ms.is_some() && event.id.is_none();
             self.last_event_id = event.id.clone().or(self.last_event_id.take());
             self.retry_ms = event.retry_ms.or(self.retry_ms);
             if let Some(incoming) = event.incoming() {
@@ -72,7 +87,9 @@ impl GetStream {
         match self.session.get(self.last_event_id.as_deref()).await {
             Ok(HttpReply::Events(events, _)) => {
                 self.events = Some(events);
-                self.had_stream = true;
+                if std::mem::replace(&mut self.had_stream, true) && !std::mem::take(&mut self.is_paused) {
+                    self.session.reopened.notify_waiters();
+                }
             }
             Ok(HttpReply::Refused(refusal)) => {
                 // The stream is optional, so its refusal tells about the session only if there was one.

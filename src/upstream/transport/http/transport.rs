@@ -14,17 +14,18 @@ use futures_util::future::BoxFuture;
 use futures_util::stream::{StreamExt, once};
 use http::{HeaderMap, HeaderName, HeaderValue, StatusCode};
 use parking_lot::Mutex;
-use tokio::sync::Semaphore;
+use tokio::sync::{Notify, Semaphore};
 use tokio_util::sync::CancellationToken;
 
 use crate::auth::ClientKey;
 use crate::config;
-use crate::mcp::{Era, Id, Message, Method, Request, Version, encode_request, parse};
+use crate::mcp::{Era, Id, Message, Method, Request, SessionHandle, Version, encode_request, parse};
 use crate::upstream::failure::{Failure, HttpRefusal};
 use crate::upstream::run_beside;
 use crate::upstream::transport::{Connection, Connector, Incoming, IncomingStream, Transport};
 use crate::upstream::upstream_state::UpstreamState;
 
+use super::cookies::Cookies;
 use super::endpoint::{Endpoint, HttpReply};
 use super::get_stream;
 use super::headers::{self, Annotated};
@@ -37,6 +38,9 @@ const VERSION: HeaderName = HeaderName::from_static("mcp-protocol-version");
 const LAST_EVENT_ID: HeaderName = HeaderName::from_static("last-event-id");
 /// Sockets that notifications of all clients take at one upstream.
 const NOTIFICATIONS_AT_ONCE: usize = 16;
+
+/// Longest session id with its cookies that is copied to another node, in bytes.
+const HANDLE_BYTES_MAX: usize = 16 * 1024;
 
 /// Longest wait for the response whether a session is still there.
 const PING_MAX: Duration = Duration::from_secs(5);
@@ -66,6 +70,32 @@ impl HttpConnector {
 }
 
 impl HttpConnector {
+    fn session(&self, is_shared: bool) -> HttpSession {
+        HttpSession {
+            endpoint: self.endpoint.for_session(),
+            id: OnceLock::new(),
+            version: OnceLock::new(),
+            is_shared,
+            is_resumed: false,
+            initialized: CancellationToken::new(),
+            left: CancellationToken::new(),
+            reopened: Notify::new(),
+            ended: CancellationToken::new(),
+            is_forgotten: AtomicBool::new(false),
+            notifications: NotificationQueue::default(),
+            notifications_at_once: self.notifications_at_once.clone(),
+            response_max: Duration::from_millis(self.state.options.upstream.timeout_ms),
+            end_max: Duration::from_millis(self.state.options.stop_step_ms),
+        }
+    }
+
+    fn connection(&self, session: HttpSession) -> Connection {
+        let (session, endpoint) = (Arc::new(session), self.endpoint.clone());
+        let incoming = get_stream::messages(session.clone());
+        let (state, annotated) = (self.state.clone(), self.annotated.clone());
+        Connection { transport: Box::new(HttpTransport { session, endpoint, state, annotated }), incoming }
+    }
+
     /// Connects with the older transport. If that fails too, the newer one is tried again the next time: its
     /// 404 may have been from a proxy whose server was away.
     async fn connect_old(&self) -> Result<Connection, Failure> {
@@ -83,24 +113,18 @@ impl Connector for HttpConnector {
         if self.is_old.load(Ordering::Relaxed) {
             return Box::pin(self.connect_old());
         }
-        let session = Arc::new(HttpSession {
-            endpoint: self.endpoint.for_session(),
-            id: OnceLock::new(),
-            version: OnceLock::new(),
-            is_shared,
-            initialized: CancellationToken::new(),
-            ended: CancellationToken::new(),
-            is_forgotten: AtomicBool::new(false),
-            notifications: NotificationQueue::default(),
-            notifications_at_once: self.notifications_at_once.clone(),
-            response_max: Duration::from_millis(self.state.options.upstream.timeout_ms),
-            end_max: Duration::from_millis(self.state.options.stop_step_ms),
-        });
-        let incoming = get_stream::messages(session.clone());
-        let (state, annotated) = (self.state.clone(), self.annotated.clone());
-        let endpoint = self.endpoint.clone();
-        let transport = Box::new(HttpTransport { session, endpoint, state, annotated });
-        Box::pin(std::future::ready(Ok(Connection { transport, incoming })))
+        Box::pin(std::future::ready(Ok(self.connection(self.session(is_shared)))))
+    }
+
+    fn resume(&self, handle: &SessionHandle) -> Option<Connection> {
+        let session = HttpSession {
+            id: HeaderValue::try_from(&handle.id).ok()?.into(),
+            version: Version::known(&handle.version)?.into(),
+            is_resumed: true,
+            ..self.session(false)
+        };
+        session.endpoint.cookies().inspect(|cookies| cookies.replace(handle.cookies.clone()));
+        (!self.is_old.load(Ordering::Relaxed)).then(|| self.connection(session))
     }
 
     fn fall_back(&self) -> bool {
@@ -124,7 +148,13 @@ pub(super) struct HttpSession {
     version: OnceLock<Version>,
     /// It is the node's own session: one stream is open for all messages of an upstream without session ids.
     is_shared: bool,
+    /// Another connection has opened it.
+    is_resumed: bool,
     initialized: CancellationToken,
+    /// Another node continues it.
+    pub(super) left: CancellationToken,
+    /// See [`Transport::reopened`].
+    pub(super) reopened: Notify,
     pub(super) ended: CancellationToken,
     is_forgotten: AtomicBool,
     pub(super) notifications: NotificationQueue,
@@ -220,8 +250,9 @@ impl HttpSession {
 
     /// Ends it at the upstream, in bounded time.
     async fn end(&self) {
-        if !self.ended.is_cancelled() && self.id.get().is_some() && !self.is_forgotten.load(Ordering::Relaxed)
-        {
+        let is_ours = !self.left.is_cancelled() && (!self.is_resumed || self.initialized.is_cancelled());
+        let exists = self.id.get().is_some() && !self.is_forgotten.load(Ordering::Relaxed);
+        if !self.ended.is_cancelled() && exists && is_ours {
             self.ended.cancel();
             let _ = tokio::time::timeout(self.end_max, self.endpoint.delete(self.headers())).await;
         }
@@ -348,6 +379,21 @@ impl Transport for HttpTransport {
 
     fn is_private(&self) -> bool {
         self.session.id.get().is_some()
+    }
+
+    fn reopened(&self) -> BoxFuture<'_, ()> {
+        Box::pin(self.session.reopened.notified())
+    }
+
+    fn handle(&self) -> Option<SessionHandle> {
+        let (id, version) = (self.session.id.get()?.to_str().ok()?.to_owned(), self.session.version.get()?);
+        let cookies = self.session.endpoint.cookies().map(Cookies::all).unwrap_or_default();
+        Some(SessionHandle { id, version: version.to_string(), cookies })
+            .filter(|it| it.bytes() <= HANDLE_BYTES_MAX)
+    }
+
+    fn leave(&self) {
+        self.session.left.cancel();
     }
 
     fn close(&self, reason: Arc<str>) -> BoxFuture<'_, Failure> {
