@@ -5,6 +5,7 @@
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -36,10 +37,21 @@ impl Pipeline {
     pub(super) async fn keep_copies(self: Arc<Self>) {
         let interval = Duration::from_millis(self.config.session.sync_interval_ms);
         let mut placements = self.placement.subscribe();
+        let mut is_told = false;
         loop {
+            is_told = is_told || self.ask_running_since().await;
             self.send_round().await;
             let _ = tokio::time::timeout(interval, placements.changed()).await;
         }
+    }
+
+    /// Learns from the other nodes since when the cluster has kept copies. False if none responds.
+    async fn ask_running_since(&self) -> bool {
+        let placement = self.placement();
+        let others = placement.places.iter().filter(|it| it.node != placement.node && it.is_reachable);
+        let asked = others.map(|it| self.ask(it.node, SessionRequest::RunningSince, Bytes::new(), SEND_TIME));
+        let times = join_all(asked).await.into_iter().filter_map(|body| serde_json::from_slice(&body?).ok());
+        times.min().map(|time| self.moves.since.unix_ms.fetch_min(time, Ordering::Relaxed)).is_some()
     }
 
     /// Releases the sessions of a node that stops, and sends all state that no other node has, in bounded time.
@@ -133,8 +145,12 @@ impl Pipeline {
     /// Serves the `request` of another node; `None` if its `body` cannot be read.
     #[must_use]
     pub fn serve_sessions(&self, request: SessionRequest, body: &[u8]) -> Option<Bytes> {
-        if let SessionRequest::HandOver { id, known } = request {
-            return Some(self.hand_over(&id, known));
+        match request {
+            SessionRequest::HandOver { id, known } => return Some(self.hand_over(&id, known)),
+            SessionRequest::RunningSince => {
+                return Some(to_body(&self.moves.since.unix_ms.load(Ordering::Relaxed)));
+            }
+            SessionRequest::Copies => {}
         }
         let placement = self.placement();
         for copy in serde_json::from_slice::<Vec<SessionCopy>>(body).ok()? {

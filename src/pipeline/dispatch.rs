@@ -75,13 +75,14 @@ impl Pipeline {
             }
             (timeout_ms, key) = self.deadline(responder) => {
                 request.meta.span.iter().for_each(|span| span.fail("timeout".to_owned()));
-                let data = serde_json::json!({ "timeoutMs": timeout_ms });
+                let data = serde_json::json!({ "timeoutMs": timeout_ms, "mayHaveRun": true });
                 let text = format!("{} got no response within {timeout_ms} ms ({key})", request.method);
                 Err(RpcError::internal(text).with_data(&data))
             }
             () = self.drained() => {
                 let cut = cut(permitted, request);
-                Err(RpcError::internal(format!("the node is stopping and {cut}")))
+                let data = serde_json::json!({ "mayHaveRun": true });
+                Err(RpcError::internal(format!("the node is stopping and {cut}")).with_data(&data))
             }
         }
     }
@@ -94,7 +95,7 @@ impl Pipeline {
              another node"
         );
         let refusal = Refusal::NoShare;
-        let data = serde_json::json!({ "retryAfterMs": 1_000 });
+        let data = serde_json::json!({ "retryAfterMs": 1_000, "mayHaveRun": true });
         RpcError::new(refusal.code(), text).with_status(refusal.status()).with_data(&data)
     }
 

@@ -33,6 +33,8 @@ pub enum SessionRequest {
     },
     /// The body is an array of copies.
     Copies,
+    /// The sender has started, and asks for the time since which the cluster has had a node that runs.
+    RunningSince,
 }
 
 /// Why the entry node sends a request of a session to this node.

@@ -41,6 +41,18 @@ pub(super) struct Moves {
     applied: AtomicU64,
     /// Held during a round of sending copies. It has the placement for which the last one was made.
     pub(super) sending: tokio::sync::Mutex<Arc<Placement>>,
+    pub(super) since: RunningSince,
+}
+
+/// The time since which some node has always run. The state of older sessions was lost before it.
+pub(super) struct RunningSince {
+    pub(super) unix_ms: AtomicU64,
+}
+
+impl Default for RunningSince {
+    fn default() -> RunningSince {
+        RunningSince { unix_ms: AtomicU64::new(clock::unix_ms()) }
+    }
 }
 
 /// A request's place in line for the fetch of a session.
@@ -210,6 +222,9 @@ impl Pipeline {
         }
         let session = self.open_session(Some(id), &params)?;
         self.recorder.metrics().add(Metric::SessionsOpen, 1);
+        if copy.is_none() && params.created_unix_ms < Some(self.moves.since.unix_ms.load(Ordering::Relaxed)) {
+            session.note_gap();
+        }
         if copy.is_some_and(|copy| !copy.state.subscriptions.is_empty()) {
             self.room_for_subscription(&session).inspect_err(|_| self.end(&session))?;
         }

@@ -170,8 +170,9 @@ mod tests {
 
     #[test]
     fn the_higher_counter_wins_in_any_order_and_the_end_wins_over_all() {
-        let counters = [Counter { turn: 0, changes: 9 }, Counter { turn: 1, changes: 1 }, Counter::ENDED];
-        for (first, second) in [(0, 1), (1, 0), (1, 2), (2, 1)] {
+        let counter = |is_set_by_client, turn, changes| Counter { is_set_by_client, turn, changes };
+        let counters = [counter(false, 7, 7), counter(true, 0, 9), counter(true, 1, 1), Counter::ENDED];
+        for (first, second) in [(0, 1), (1, 0), (1, 2), (2, 1), (2, 3), (3, 2)] {
             let copies = Copies::new(usize::MAX, Arc::default());
             copies.put(copy("a", 1, counters[first]));
             assert_eq!(copies.put(copy("a", 1, counters[second])), second > first);

@@ -17,6 +17,9 @@ const UPSTREAM_BYTES: usize = 256;
 /// Orders the states of one session. It never depends on a clock.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub struct Counter {
+    /// The client has set some of the state. So a node that has rebuilt the session without its copy, and has only
+    /// opened a session at an upstream, does not replace that copy.
+    pub is_set_by_client: bool,
     /// Rises with each new owner, so its first change wins over those that the last one had not copied.
     pub turn: u64,
     /// Changes so far.
@@ -25,7 +28,7 @@ pub struct Counter {
 
 impl Counter {
     /// That of a session which its client has ended. It wins over all others.
-    pub const ENDED: Counter = Counter { turn: u64::MAX, changes: u64::MAX };
+    pub const ENDED: Counter = Counter { is_set_by_client: true, turn: u64::MAX, changes: u64::MAX };
 }
 
 /// The state of one session.
@@ -54,6 +57,8 @@ pub struct CopiedState {
     pub description: Option<(String, Option<String>)>,
     /// By the name of the upstream.
     pub upstreams: BTreeMap<String, UpstreamSession>,
+    /// The cluster has lost an earlier state, so the session may have had state at other upstreams too.
+    pub has_gap: bool,
 }
 
 impl SessionCopy {

@@ -124,6 +124,8 @@ struct History {
     /// The turn of this node's changes.
     turn: u64,
     upstreams: BTreeMap<String, UpstreamSession>,
+    /// As in [`CopiedState`].
+    has_gap: bool,
     /// Former owners that still had running calls.
     calls_at: Vec<u64>,
 }
@@ -468,7 +470,13 @@ impl Session {
             client: Client { principal: params.principal.clone(), address: params.address },
             created_unix_ms: params.created_unix_ms?,
             counter: history.counter,
-            state: CopiedState { log_level: state.log_level, subscriptions, description, upstreams },
+            state: CopiedState {
+                log_level: state.log_level,
+                subscriptions,
+                description,
+                upstreams,
+                has_gap: history.has_gap,
+            },
         })
     }
 
@@ -498,7 +506,13 @@ impl Session {
         }
         let history = state.history.get_or_insert_default();
         (history.counter, history.upstreams) = (copy.counter, copy.state.upstreams.clone());
+        history.has_gap = copy.state.has_gap;
         history.inherit();
+    }
+
+    /// Notes that the cluster has lost the state that it had, if any.
+    pub fn note_gap(&self) {
+        self.state.lock().history.get_or_insert_default().has_gap = true;
     }
 
     /// Begins a turn of this node as its owner, at `least_turn` or later.
@@ -516,10 +530,16 @@ impl Session {
         }
     }
 
+    /// Counts a change that the client has made.
     fn count_change(&self, state: &mut State) {
+        self.count(state, true);
+    }
+
+    fn count(&self, state: &mut State, is_by_client: bool) {
         if self.params.created_unix_ms.is_some() && !self.ended.is_cancelled() {
-            let history = state.history.get_or_insert_default();
-            history.counter = Counter { turn: history.turn, changes: history.counter.changes + 1 };
+            let History { counter, turn, .. } = &mut **state.history.get_or_insert_default();
+            let is_set_by_client = counter.is_set_by_client || is_by_client;
+            *counter = Counter { is_set_by_client, turn: *turn, changes: counter.changes + 1 };
             self.shared.copies.mark_pending(self.id.clone());
         }
     }
@@ -529,6 +549,12 @@ impl History {
     fn inherit(&mut self) {
         self.upstreams.values_mut().for_each(|at| at.is_inherited = true);
     }
+
+    fn at(&self, upstream: &str) -> UpstreamSession {
+        let unknown =
+            || UpstreamSession { handle: None, has_state: self.has_gap, is_inherited: self.has_gap };
+        self.upstreams.get(upstream).cloned().unwrap_or_else(unknown)
+    }
 }
 
 impl SessionPort for Session {
@@ -537,25 +563,19 @@ impl SessionPort for Session {
     }
 
     fn at_upstream(&self, upstream: &str) -> UpstreamSession {
-        let state = self.state.lock();
-        state
-            .history
-            .as_ref()
-            .and_then(|history| history.upstreams.get(upstream).cloned())
-            .unwrap_or_default()
+        self.state.lock().history.as_ref().map(|history| history.at(upstream)).unwrap_or_default()
     }
 
     fn change_at_upstream(&self, upstream: &str, change: &dyn Fn(&mut UpstreamSession)) {
         let mut state = self.state.lock();
-        let known = state.history.as_ref().and_then(|history| history.upstreams.get(upstream));
-        let before = known.cloned().unwrap_or_default();
+        let before = state.history.as_ref().map(|history| history.at(upstream)).unwrap_or_default();
         let mut now = before.clone();
         change(&mut now);
         if now == before || self.params.created_unix_ms.is_none() {
             return;
         }
         if (&now.handle, now.has_state) != (&before.handle, before.has_state) {
-            self.count_change(&mut state);
+            self.count(&mut state, false);
         }
         state.history.get_or_insert_default().upstreams.insert(upstream.to_owned(), now);
     }

@@ -506,6 +506,19 @@ mod tests {
     }
 
     #[test]
+    fn a_session_that_was_rebuilt_without_its_copy_replaces_it_only_by_a_change_of_its_client() {
+        let (home, other) = (sessions(config::Session::default()), sessions(config::Session::default()));
+        let first = home.open(None, params("a"), 0).unwrap();
+        home.subscribe(&first, "copied");
+        let second = other.open(Some(first.id()), params("a"), 0).unwrap();
+        other.take_over(&second, other.epoch(), 9, Vec::new());
+        crate::mcp::SessionPort::change_at_upstream(&*second, "up", &|at| at.has_state = true);
+        assert!(second.copy().is_some() && second.counter() < first.counter());
+        other.subscribe(&second, "new");
+        assert!(second.counter() > first.counter());
+    }
+
+    #[test]
     fn a_process_that_was_paused_trusts_no_session_until_it_has_fetched_it_again() {
         let sessions = sessions(config::Session::default());
         sessions.confirm_epoch(0, 100);

@@ -21,6 +21,7 @@ CAPABILITIES = {"tools": {}, "resources": {"subscribe": True}, "logging": {}}
 class Session:
     def __init__(self):
         self.subscribed, self.streams, self.marks = set(), [], {}
+        self.level = self.level_at_call = None
 
 
 class Upstream(http.server.ThreadingHTTPServer):
@@ -121,6 +122,8 @@ class Exchange(http.server.BaseHTTPRequestHandler):
         if method == "tools/call":
             self.call(session, number, params)
             return {"content": [{"type": "text", "text": self.name}]}
+        if method == "logging/setLevel":
+            session.level = params["level"]
         if method == "resources/subscribe":
             session.subscribed.add(params["uri"])
         if method == "resources/unsubscribe":
@@ -134,7 +137,7 @@ class Exchange(http.server.BaseHTTPRequestHandler):
 
     def call(self, session, number, params):
         tool, mark, token = params["name"], params["arguments"]["mark"], params.get("_meta", {}).get("progressToken")
-        session.marks[number] = mark
+        session.marks[number], session.level_at_call = mark, session.level
         self.server.marks.append(mark)
         if tool == "log":
             for level in ("debug", "error"):

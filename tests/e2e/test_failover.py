@@ -248,6 +248,7 @@ class TestAfterTheHomeIsKilled:
         for name in ("continued", "forgotten", "ended_later", "deleted"):
             setattr(made, name, client := clients.open("strict", self.HOME))
             client.at_upstream = client.call("web__echo")
+        made.forgotten.ask("logging/setLevel", level="warning")
         made.continued.subscribe("web+memo://killed")
         made.continued.ask("logging/setLevel", level="error")
         made.kept, made.own = clients.open("strict", self.HOME), clients.open("strict", self.HOME)
@@ -324,7 +325,8 @@ class TestAfterTheHomeIsKilled:
 
     def test_a_session_that_the_upstream_has_forgotten_is_replaced(self, site, before):
         site.upstream.forget(before.forgotten.at_upstream)
-        assert before.forgotten.call("web__echo") != before.forgotten.at_upstream
+        new = before.forgotten.call("web__echo")
+        assert new != before.forgotten.at_upstream and site.upstream.sessions[new].level_at_call == "warning"
 
     def test_a_delete_reaches_the_upstream(self, site, before):
         assert before.ended_later.status_of("DELETE") == 204
@@ -424,6 +426,8 @@ def test_a_rolling_restart_fails_no_call_and_loses_no_subscription_behind_haprox
                 wait_for_a_turn()
                 site.recover()
             wait_for_a_turn()
+        # The cluster has run all the time, so it knows that this session has had no process.
+        listeners[0].call("own__work")
         assert not failures, f"{len(failures)} calls failed: {sorted(set(failures))[:20]}"
         assert_updates_arrive(site.upstream, "memo://rolling", subscribers)
         assert not [fault for client in listeners for fault in client.stream_faults], "GET streams were refused or cut"
@@ -435,10 +439,17 @@ def test_a_rolling_restart_fails_no_call_and_loses_no_subscription_behind_haprox
 def test_sessions_go_on_after_all_nodes_are_killed_and_started_again(site, clients):
     everyone = [clients.open(kind, home) for home, kind in enumerate(KINDS, 1)]
     call_at_once(everyone)
+    tools = ["own__work", "kept__echo"]
+    for tool in tools:
+        everyone[-1].call(tool)
     for node in site.ids():
         site.kill(node)
     site.recover()
     call_at_once(everyone)
+    for tool in tools:
+        with pytest.raises(Failed, match="the state of this session is gone"):
+            everyone[-1].call(tool)
+        everyone[-1].call(tool)
     clients.assert_same_sessions()
 
 

@@ -21,7 +21,7 @@ use tokio::sync::Semaphore;
 use tokio_util::sync::CancellationToken;
 
 use super::connections::Connections;
-use super::subscriptions::Subscriptions;
+use super::subscriptions::{Subscriptions, set_level};
 use crate::config::Instances;
 use crate::mcp::{
     Caller, Era, Method, Notification, RawJson, RawObject, Request, Responder, RpcError, SessionPort,
@@ -376,6 +376,8 @@ impl SessionConnections {
             return Err(Failure::Closed("the session ended".into()));
         }
         let (client, has_logging) = self.connect(caller, session, slot).await?;
+        // Before the request that has caused the start.
+        set_level(&client, session.log_level().filter(|_| has_logging)).await;
         *slot.newest.lock() = Some(client.clone());
         if slot.is_left.load(Ordering::SeqCst) || session.has_moved() {
             client.leave();
@@ -408,18 +410,19 @@ impl SessionConnections {
     ) -> Result<(Arc<McpClient>, bool), Failure> {
         let state = &self.connections.state;
         let at = Some(session.at_upstream(state.name())).filter(|at| at.is_inherited).unwrap_or_default();
+        let had_state = at.has_state && state.options.upstream.instances == Instances::Session;
         let resumed = match &at.handle {
             Some(handle) => self.connections.resume_for(caller, handle).await?,
             None => None,
         };
         let (client, has_logging) = match resumed {
             Some(client) => {
-                *slot.stateful.lock() = at.has_state.then(|| client.clone());
+                *slot.stateful.lock() = had_state.then(|| client.clone());
                 (client, state.catalogs.newest(Era::Legacy).capabilities.0.get("logging").is_some())
             }
             None => {
                 let (client, description) = self.connections.open_for(caller).await?;
-                slot.is_inherited_state_lost.fetch_or(at.has_state, Ordering::Relaxed);
+                slot.is_inherited_state_lost.fetch_or(had_state, Ordering::Relaxed);
                 (client, description.has_capability("logging"))
             }
         };

@@ -155,8 +155,9 @@ impl Subscriptions {
         interest.is_taken && std::mem::take(&mut interest.has_missed)
     }
 
-    /// Sets the log level and subscribes at an upstream that knows sessions, on a new connection and after a
-    /// break of its stream. Follows each change from then on. Calls `missed` for resources that may have changed meanwhile. Never ends.
+    /// Subscribes at an upstream that knows sessions, on a new connection and after a break of its stream. After a
+    /// break it also sets the log `level` again. Follows each change from then on. Calls `missed` for resources that
+    /// may have changed meanwhile. Never ends.
     pub(crate) async fn follow(
         &self,
         client: &Arc<McpClient>,
@@ -165,22 +166,13 @@ impl Subscriptions {
     ) {
         loop {
             tokio::select! {
-                () = client.reopened() => {}
-                () = self.follow_from_start(client, level(), &missed) => {}
+                () = client.reopened() => set_level(client, level()).await,
+                () = self.follow_from_start(client, &missed) => {}
             }
         }
     }
 
-    async fn follow_from_start(
-        &self,
-        client: &Arc<McpClient>,
-        level: Option<LogLevel>,
-        missed: impl Fn(&str),
-    ) {
-        if let Some(level) = level {
-            let params = RawObject::one("level", &level);
-            let _ = client.ask(Era::Legacy, Method::SetLevel, params, START_TIMEOUT).await;
-        }
+    async fn follow_from_start(&self, client: &Arc<McpClient>, missed: impl Fn(&str)) {
         self.start_over();
         let (mut subscribed, mut busy) = (BTreeSet::new(), BTreeSet::new());
         let mut asked = FuturesUnordered::new();
@@ -221,6 +213,14 @@ impl Subscriptions {
                 () = self.changed.notified() => {}
             }
         }
+    }
+}
+
+/// Sets the log `level` at an upstream that knows sessions. A refusal is no error.
+pub(super) async fn set_level(client: &Arc<McpClient>, level: Option<LogLevel>) {
+    if let Some(level) = level {
+        let _ =
+            client.ask(Era::Legacy, Method::SetLevel, RawObject::one("level", &level), START_TIMEOUT).await;
     }
 }
 
@@ -294,6 +294,7 @@ pub(crate) async fn keep_in_line(connections: &Connections, shared: &SharedConne
     let by_session = async |era| {
         let level = move || connections.log_level.lock().filter(|_| era == Era::Legacy);
         if shared.legacy.is_some() {
+            set_level(&shared.client, level()).await;
             connections.subscriptions(era).follow(&shared.client, level, tell).await;
         }
     };
