@@ -57,6 +57,12 @@ impl TrustedProxies {
 }
 
 impl RemoteAddr {
+    /// Whether it is a proxy that may speak for its clients.
+    #[must_use]
+    pub fn is_trusted(&self) -> bool {
+        self.proxies.is_some()
+    }
+
     /// Whether a request with these headers was forwarded by this end, which is not trusted to do that.
     #[must_use]
     pub fn is_unknown_proxy(&self, headers: &HeaderMap) -> bool {

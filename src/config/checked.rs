@@ -14,6 +14,7 @@ use super::address::{Address, Listen, network};
 use super::clients::tool_rate;
 use super::cluster::KnownNode;
 use super::error::{ConfigError, Problem};
+use super::gateway::Instances;
 use super::overlay::{Settings, Sources};
 use super::sections::Sections;
 
@@ -201,6 +202,29 @@ impl Check<'_> {
                     format!("\"{url}\""),
                     "an address that begins with http:// or https://",
                 );
+            }
+            if upstream.processes > 1 && (upstream.url.is_some() || upstream.instances == Instances::Session)
+            {
+                self.error(
+                    &key("processes"),
+                    upstream.processes,
+                    "1 with url or with instances = \"session\"",
+                );
+            }
+            for name in &upstream.forward_headers {
+                if let Some(wanted) = upstream.refusal_to_forward(name) {
+                    self.error(&key("forward_headers"), format!("\"{name}\""), wanted);
+                }
+            }
+            if let Some(other) = s.upstream[..index].iter().find(|other| upstream.has_uris_of(other)) {
+                let (name, value) =
+                    upstream.prefix.as_ref().map_or(("name", &upstream.name), |it| ("prefix", it));
+                let wanted = format!(
+                    "different from that of upstream \"{}\" in more than case and punctuation, because it is part \
+                     of URIs; set another prefix",
+                    other.name
+                );
+                self.error(&key(name), format!("\"{value}\""), &wanted);
             }
         }
     }

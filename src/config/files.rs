@@ -113,7 +113,7 @@ fn most_of(upstream: &Upstream, gateway: &Gateway) -> u64 {
     let sum = |values: &[u32]| values.iter().copied().map(u64::from).sum::<u64>();
     match (&upstream.url, upstream.instances) {
         (Some(_), _) => sum(&[gateway.sessions_max, gateway.queue_requests_max, gateway.pool_connections]),
-        (None, Instances::Shared) => SHARED_CHILDREN * CHILD_FILES,
+        (None, Instances::Shared) => u64::from(upstream.processes) * SHARED_CHILDREN * CHILD_FILES,
         (None, Instances::Session) => (SHARED_CHILDREN + u64::from(gateway.processes_max)) * CHILD_FILES,
     }
 }

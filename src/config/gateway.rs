@@ -7,6 +7,25 @@ use serde::Deserialize;
 use super::key::{Kind, section};
 use super::sections::defaults_beside;
 
+/// Headers of a client that are meant for the node alone.
+const CREDENTIAL_HEADERS: [&str; 3] = ["authorization", "cookie", "proxy-authorization"];
+/// Headers of a connection or of the protocol.
+const OWN_HEADERS: [&str; 11] = [
+    "accept",
+    "accept-encoding",
+    "connection",
+    "expect",
+    "host",
+    "keep-alive",
+    "last-event-id",
+    "te",
+    "trailer",
+    "transfer-encoding",
+    "upgrade",
+];
+/// Starts of further ones.
+const OWN_HEADER_PREFIXES: [&str; 4] = ["content-", "mcp-", "proxy-", "sec-websocket-"];
+
 section! {
     /// Settings for all upstreams.
     Gateway: Default = "gateway";
@@ -44,8 +63,8 @@ section! {
 
     /// Unique name, used in prefixes, status and logs.
     name: String = required, Kind::Name;
-    /// Prefix of its names: tools and prompts become <prefix>__<name>, resources <prefix>+<uri>. "" means no
-    /// prefix. If absent: its name, or no prefix if it is the only upstream.
+    /// Prefix of its names: tools and prompts become <prefix>__<name>, and the URIs of resources get it too
+    /// (docs/guides/upstreams.md). "" means no prefix. If absent: its name, or no prefix if it is the only upstream.
     prefix: Option<String> = none, Kind::Text { empty: true };
     /// Program to start, which speaks MCP on standard input and output. Set either command or url.
     command: Option<String> = none, Kind::Text { empty: false };
@@ -65,11 +84,15 @@ section! {
     /// other processes (docs/guides/security.md). With false it has all the rights of the node's user.
     confine: bool = true, Kind::Bool;
     /// URL of an MCP server, http:// or https://. It is reached through the proxy that the variables
-    /// HTTP_PROXY, HTTPS_PROXY, ALL_PROXY and NO_PROXY name, if any.
+    /// HTTP_PROXY, HTTPS_PROXY, ALL_PROXY and NO_PROXY name, if any. A user and a password in it are sent as
+    /// basic authentication.
     url: Option<String> = none, Kind::Text { empty: false };
     /// Headers sent to url with every request, for example Authorization: "Bearer ${GITHUB_TOKEN}". ${NAME}
     /// and ${file:/path} are replaced as in env, and read again after status 401.
     headers: BTreeMap<String, String> = {}, Kind::TextMap;
+    /// Names of headers that go from a client to url with each of its calls, for example "X-Tenant". Clients
+    /// choose their values. Lists and handshakes are sent without them.
+    forward_headers: Vec<String> = [], Kind::Texts;
     /// File with certificates (PEM) of private CAs that are trusted for url, besides the public ones and
     /// those of the system (or of SSL_CERT_FILE and SSL_CERT_DIR).
     ca_file: Option<String> = none, Kind::Text { empty: false };
@@ -87,9 +110,12 @@ section! {
     allow: Vec<String> = [], Kind::Texts;
     /// Tools, prompts and resources with these names or URIs are hidden, even if they are allowed above.
     deny: Vec<String> = [], Kind::Texts;
-    /// "shared": one process for all clients. "session": one process for each session. With "session",
+    /// "shared": one process on each node for all clients. "session": one process for each session. With "session",
     /// also for a URL, a session gets one error when it has lost its state at the upstream.
     instances: Instances = "shared", Kind::OneOf(&["shared", "session"]);
+    /// Copies of a program that all clients share. A call goes to the one with the fewest running calls, so the
+    /// program must keep no state between calls.
+    processes: u32 = 1, 1..=64, "processes";
 }
 
 impl Upstream {
@@ -98,6 +124,38 @@ impl Upstream {
     pub fn new(name: &str) -> Upstream {
         defaults_beside("upstream", [("name".to_owned(), name.into())].into_iter().collect())
     }
+
+    /// What an entry of `forward_headers` must be, if `name` is not.
+    pub(super) fn refusal_to_forward(&self, name: &str) -> Option<&'static str> {
+        let Ok(header) = http::HeaderName::try_from(name) else { return Some("the name of a header") };
+        let header = header.as_str();
+        if self.url.is_none() {
+            Some("left out for a program, which gets no headers")
+        } else if CREDENTIAL_HEADERS.contains(&header) {
+            Some("no header with the client's credentials; put those of the upstream into headers")
+        } else if OWN_HEADERS.contains(&header) || OWN_HEADER_PREFIXES.iter().any(|it| header.starts_with(it))
+        {
+            Some("no header of the connection or of the protocol")
+        } else {
+            let is_set = self.headers.keys().any(|own| own.eq_ignore_ascii_case(name));
+            is_set.then_some("a header that is not in headers too")
+        }
+    }
+
+    /// Whether its resources would get the URIs of those of `other`, although their prefixes differ.
+    pub(super) fn has_uris_of(&self, other: &Upstream) -> bool {
+        let [own, other] = [self, other].map(|it| it.prefix.as_deref().unwrap_or(&it.name));
+        own != other && !own.is_empty() && !other.is_empty() && uri_tag(own) == uri_tag(other)
+    }
+}
+
+/// `prefix` as it stands in URIs: valid as the start of a scheme and as a host, and the same in lower case.
+#[must_use]
+pub fn uri_tag(prefix: &str) -> String {
+    let start = (!prefix.starts_with(|first: char| first.is_ascii_alphabetic())).then_some('x');
+    let valid =
+        |it: char| if it.is_ascii_alphanumeric() || it == '.' { it.to_ascii_lowercase() } else { '-' };
+    start.into_iter().chain(prefix.chars().map(valid)).collect()
 }
 
 /// Transport of an upstream by URL.

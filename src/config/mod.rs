@@ -32,7 +32,7 @@ pub use document::document;
 pub use error::{ConfigError, Problem, ValueSource};
 pub use files::FilesPlan;
 pub use fixed::FIXED;
-pub use gateway::{Gateway, Instances, Transport, Upstream};
+pub use gateway::{Gateway, Instances, Transport, Upstream, uri_tag};
 pub use in_effect::LimitInEffect;
 pub use key::{Fallback, Key, Kind};
 pub use overlay::{Settings, Sources};

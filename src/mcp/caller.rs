@@ -9,7 +9,9 @@ use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 use tokio_util::sync::CancellationToken;
 
-use super::{Era, LogLevel, Method, RawJson, RawObject, RpcError, ServerRequests, Version, raw};
+use super::{
+    Era, LogLevel, Method, RawJson, RawObject, RpcError, ServerRequests, TASKS_EXTENSION, Version, raw,
+};
 use crate::auth::{ClientKey, Principal};
 
 /// The capabilities for server requests, and their members. Each has its bit in session ids, so the order is
@@ -228,6 +230,17 @@ impl ClientCapabilities {
             if let Some(value) = self.members.present(name) {
                 members.set(name, value.to_owned());
             }
+        }
+        members
+    }
+
+    /// Those that need no translation between the eras: for server requests, and all extensions but tasks.
+    #[must_use]
+    pub fn across_eras(&self) -> RawObject {
+        let mut members = self.for_input_requests();
+        if let Some(mut extensions) = self.members.object("extensions") {
+            extensions.remove(TASKS_EXTENSION);
+            members.set("extensions", extensions.to_raw());
         }
         members
     }

@@ -2,7 +2,13 @@
 
 use std::sync::Arc;
 
-use super::{Era, Method, RawJson, RawObject, entry};
+use super::scan::scan;
+use super::{Era, Method, RawJson, RawObject, entry, uri};
+
+/// Deepest nesting of an entry. Clients in Rust reject a whole list beyond 128 levels.
+const ENTRY_DEPTH_MAX: usize = 120;
+/// Between the prefix of an upstream and the name of its tool or prompt.
+const SEPARATOR: &str = "__";
 
 /// The four lists of the protocol.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
@@ -43,6 +49,9 @@ impl Item {
         let mut members = value.to_object().map_err(|error| format!("{noun}: {error}"))?;
         let key = members.text(kind.key()).map(String::from);
         let named = || key.as_ref().map_or_else(|| noun.to_owned(), |key| format!("{noun} {key:?}"));
+        if scan(value.get(), ENTRY_DEPTH_MAX, |scanner| scanner.value()).is_err() {
+            return Err(format!("{}: it is nested deeper than {ENTRY_DEPTH_MAX} levels", named()));
+        }
         let is_mended = entry::mend(kind, &mut members).map_err(|reason| format!("{}: {reason}", named()))?;
         let raw = if is_mended { members.to_raw() } else { value.to_owned() };
         let key = key.ok_or_else(|| format!("{noun}: {} is missing", kind.key()))?;
@@ -84,21 +93,33 @@ impl ListKind {
         }
     }
 
-    /// The name that clients see for an entry of an upstream with `prefix`: `<prefix>__<name>` or
-    /// `<prefix>+<uri>`. The prefix depends only on the configuration, so it is the same on every node and at any
-    /// time, whatever upstreams are available.
+    /// The name that clients see for an entry of an upstream with `prefix`: `<prefix>__<name>`, or a [`uri`] with
+    /// its tag. The prefix depends only on the configuration, so it is the same on every node and at any time,
+    /// whatever upstreams are available.
     #[must_use]
     pub fn prefixed(self, prefix: &str, upstream_name: &str) -> String {
-        [prefix, self.separator(), upstream_name].concat()
+        match self.has_uris() {
+            true => uri::exposed(prefix, upstream_name),
+            false => [prefix, SEPARATOR, upstream_name].concat(),
+        }
     }
 
-    /// Text between the prefix of an upstream and its own name.
+    /// The reverse of [`ListKind::prefixed`]; `None` unless `name` has this `prefix`.
     #[must_use]
-    pub fn separator(self) -> &'static str {
-        match self {
-            ListKind::Tools | ListKind::Prompts => "__",
-            ListKind::Resources | ListKind::Templates => "+",
+    pub fn unprefixed(self, prefix: &str, name: &str) -> Option<String> {
+        match self.has_uris() {
+            true => uri::own(prefix, name),
+            false => name.strip_prefix(prefix)?.strip_prefix(SEPARATOR).map(str::to_owned),
         }
+    }
+
+    /// Text between the prefix of an upstream and its own name, in a pattern.
+    pub(super) fn separator(self) -> &'static str {
+        if self.has_uris() { "+" } else { SEPARATOR }
+    }
+
+    pub(super) fn has_uris(self) -> bool {
+        matches!(self, ListKind::Resources | ListKind::Templates)
     }
 
     /// Every list, in the order of catalogs.

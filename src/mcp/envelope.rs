@@ -10,7 +10,7 @@ use serde::Deserialize as _;
 use serde_json::value::RawValue;
 
 use super::raw_json::{BorrowedObject, text_of};
-use super::scan::{DEPTH_MAX, MemberRanges, scan};
+use super::scan::{DEPTH_MAX, MemberRanges, UPSTREAM_DEPTH_MAX, scan};
 use super::spelling::{ENVELOPE, check_params};
 use super::{Id, Meta, Method, RawJson, RawObject, RpcError};
 use crate::memory::Charge;
@@ -132,7 +132,15 @@ pub struct Response {
 /// # Errors
 /// The error and, where it could still be read, the id for the response.
 pub fn parse(frame: impl Into<Bytes>) -> Result<Message, (Option<Id>, RpcError)> {
-    read(frame.into(), false)
+    read(frame.into(), false, DEPTH_MAX)
+}
+
+/// Reads one message of an upstream, which may be nested more deeply.
+///
+/// # Errors
+/// Those of [`parse`].
+pub fn parse_from_upstream(frame: Bytes) -> Result<Message, (Option<Id>, RpcError)> {
+    read(frame, false, UPSTREAM_DEPTH_MAX)
 }
 
 /// Reads one message of a client, which must have only one reading for all JSON readers.
@@ -140,17 +148,17 @@ pub fn parse(frame: impl Into<Bytes>) -> Result<Message, (Option<Id>, RpcError)>
 /// # Errors
 /// Those of [`parse`]; -32602 for a second spelling of a member that the node reads or replaces.
 pub fn parse_from_client(frame: Bytes) -> Result<Message, (Option<Id>, RpcError)> {
-    read(frame, true)
+    read(frame, true, DEPTH_MAX)
 }
 
-fn read(frame: Bytes, is_of_client: bool) -> Result<Message, (Option<Id>, RpcError)> {
+fn read(frame: Bytes, is_of_client: bool, depth_max: usize) -> Result<Message, (Option<Id>, RpcError)> {
     let text = utf8(frame).map_err(|failure| (None, failure))?;
     let trimmed = text.trim_ascii();
     if trimmed.starts_with('[') {
         return Err((None, RpcError::invalid_request("a batch is not accepted; send one message at a time")));
     }
     let (mut outer, mut params, mut result) = (MemberRanges::new(), None, None);
-    let scanned = scan(&text, DEPTH_MAX, |scanner| {
+    let scanned = scan(&text, depth_max, |scanner| {
         scanner.members(&mut outer, |scanner, name| match name {
             b"\"params\"" => scanner.members(params.get_or_insert_default(), |scanner, _| scanner.value()),
             b"\"result\"" => scanner.members(result.get_or_insert_default(), |scanner, _| scanner.value()),

@@ -47,12 +47,26 @@ pub struct Meta {
     pub span: Option<OpenSpan>,
     /// The memory of a client's request. It counts as long as the request or a copy of it is held.
     pub charge: Option<Arc<Charge>>,
+    /// The client's HTTP headers that may go on to upstreams: name in lower case, and value.
+    pub headers: Option<Arc<[(SmolStr, SmolStr)]>>,
 }
+
+/// The HTTP headers of a trace (W3C Trace Context and Baggage). Members of `_meta` have the same names.
+pub const TRACE_HEADERS: [&str; 3] = ["traceparent", "tracestate", "baggage"];
 
 /// Prefix of members of `_meta` that only the modern era has.
 pub const META_PREFIX: &str = "io.modelcontextprotocol/";
 
 impl Meta {
+    /// Those of [`Meta::headers`] that have one of these `names`.
+    pub fn headers_in<'a>(
+        &'a self,
+        names: &'a [impl AsRef<str>],
+    ) -> impl Iterator<Item = &'a (SmolStr, SmolStr)> {
+        let all = self.headers.iter().flat_map(|all| all.iter());
+        all.filter(|(name, _)| names.iter().any(|it| it.as_ref().eq_ignore_ascii_case(name)))
+    }
+
     /// Reads `_meta` from `params`. It may be absent or null; any other type is an error.
     ///
     /// # Errors

@@ -256,6 +256,25 @@ impl Method {
         self.routing() == Routing::Task
     }
 
+    /// Whether it changes nothing at a server, so that it may be sent twice.
+    #[must_use]
+    pub fn only_reads(&self) -> bool {
+        use Method::{
+            Complete, Discover, Ping, PromptsGet, ResourcesDirectory, ResourcesRead, TasksGet, TasksList,
+        };
+        matches!(
+            self,
+            Complete
+                | Discover
+                | Ping
+                | PromptsGet
+                | ResourcesDirectory
+                | ResourcesRead
+                | TasksGet
+                | TasksList
+        ) || matches!(self.routing(), Routing::List(_))
+    }
+
     /// Whether it is a notification, by its name.
     #[must_use]
     pub fn is_notification(&self) -> bool {

@@ -16,10 +16,12 @@ mod message_tests;
 mod meta;
 mod method;
 mod name_filter;
+pub mod older;
 mod provider;
 mod raw_json;
 mod raw_object;
 pub mod refusal;
+mod repair;
 mod request_state;
 mod responder;
 mod response;
@@ -27,6 +29,7 @@ mod rpc_error;
 mod scan;
 mod spelling;
 mod task;
+pub mod uri;
 
 pub use caller::{Caller, ClientCapabilities, SessionHandle, SessionPort, UpstreamSession};
 pub use catalog::{Catalog, Item, List, ListKind, ServerCapabilities};
@@ -35,16 +38,21 @@ pub use encode::{
     encode_call, encode_error, encode_error_without_id, encode_modern_result, encode_notification,
     encode_request, encode_result, encode_result_parts, is_notification, one_line,
 };
-pub use envelope::{Message, Notification, Request, Response, parse, parse_from_client, split_batch};
+pub use envelope::{
+    Message, Notification, Request, Response, parse, parse_from_client, parse_from_upstream, split_batch,
+};
 pub use era::{Era, LEGACY_LATEST, MODERN_LATEST, Version};
 pub use header_param::{HeaderArgument, HeaderParam, header_params, text_argument};
 pub use id::{ID_BYTES_MAX, Id};
-pub use meta::{LogLevel, META_PREFIX, Meta};
+pub use meta::{LogLevel, META_PREFIX, Meta, TRACE_HEADERS};
 pub use method::{METHOD_NAMES, Method, NameHeader, Routing};
 pub use name_filter::{Hidden, NameFilter, NamePattern, ResolvedName};
-pub use provider::{CallResult, Event, NODE_PROVIDER, Names, Provider, Served, TASKS_EXTENSION, TaskName};
+pub use provider::{
+    APPS_EXTENSION, CallResult, Event, NODE_PROVIDER, Names, Provider, Served, TASKS_EXTENSION, TaskName,
+};
 pub use raw_json::{RawJson, raw};
 pub use raw_object::RawObject;
+pub use repair::parse_repaired;
 pub use request_state::RequestStates;
 pub use responder::{
     Disconnected, Held, Outbound, Outbox, Responder, SERVER_REQUESTS_MAX, ServerRequest, ServerRequestError,

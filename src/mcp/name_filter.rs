@@ -3,6 +3,7 @@
 //!
 //! A pattern is compared with a [`ResolvedName`], never with the text of a client.
 
+use std::borrow::Cow;
 use std::fmt;
 
 use percent_encoding::percent_decode_str;
@@ -54,7 +55,7 @@ impl NamePattern {
     /// Whether it matches `name` without a prefix or with one: the upstream's prefix, or its name.
     #[must_use]
     pub fn matches(&self, name: ResolvedName<'_>) -> bool {
-        self.forms(name).any(|glob| matches(glob, name.name))
+        self.forms(name).any(|glob| matches(&glob, name.name))
     }
 
     /// Whether it matches `text` as it is.
@@ -65,7 +66,7 @@ impl NamePattern {
 
     /// The pattern, and its rest after a prefix of the upstream of `name`. The separator must be written out:
     /// otherwise `git_*` would match every tool of the upstream `git`.
-    fn forms<'a>(&'a self, name: ResolvedName<'a>) -> impl Iterator<Item = &'a str> {
+    fn forms<'a>(&'a self, name: ResolvedName<'a>) -> impl Iterator<Item = Cow<'a, str>> {
         let separator = name.kind.separator();
         let splits = (0..self.glob.len()).filter_map(move |at| {
             let (prefix, rest) = self.glob.split_at_checked(at)?;
@@ -73,14 +74,18 @@ impl NamePattern {
             (matches(prefix, name.upstream) || name.prefix.is_some_and(|own| matches(prefix, own)))
                 .then_some(rest)
         });
-        [self.glob.as_str()].into_iter().chain(splits)
+        // A URI may be written as clients see it.
+        let prefixes =
+            [Some(name.upstream), name.prefix].into_iter().flatten().filter(move |_| name.kind.has_uris());
+        let own = prefixes.filter_map(|prefix| super::uri::own(prefix, &self.glob));
+        [self.glob.as_str()].into_iter().chain(splits).map(Cow::Borrowed).chain(own.map(Cow::Owned))
     }
 
     /// Whether it matches one of `readings`, which are ways to read `name`.
     fn matches_any(&self, name: ResolvedName<'_>, readings: &[&str]) -> bool {
         let hits = |glob: &str| readings.iter().any(|reading| matches(glob, reading));
         self.forms(name)
-            .any(|glob| hits(glob) || is_uri(name) && uri_readings(glob).iter().any(|glob| hits(glob)))
+            .any(|glob| hits(&glob) || is_uri(name) && uri_readings(&glob).iter().any(|glob| hits(glob)))
     }
 }
 
@@ -149,7 +154,7 @@ impl NameFilter {
     pub fn warnings(&self, listed: &[ResolvedName<'_>]) -> Vec<String> {
         let is_used = |entry: &NamePattern| {
             listed.iter().any(|name| {
-                let fits_template = |glob| NamePattern::new(name.name).matches_text(glob);
+                let fits_template = |glob: Cow<'_, str>| NamePattern::new(name.name).matches_text(&glob);
                 entry.matches_any(*name, &[name.name])
                     || name.kind == ListKind::Templates && entry.forms(*name).any(fits_template)
             })

@@ -71,6 +71,9 @@ pub trait Names: Send + Sync {
     fn expose(&self, caller: &Caller, method: &Method, params: RawObject) -> RawObject;
 }
 
+/// Name of the extension MCP Apps.
+pub const APPS_EXTENSION: &str = "io.modelcontextprotocol/ui";
+
 /// A source of tools, prompts and resources.
 pub trait Provider: Send + Sync + 'static {
     /// Short name: `[a-z0-9-]`, unique in the node; prefix of its names where they collide.
@@ -88,6 +91,11 @@ pub trait Provider: Send + Sync + 'static {
     /// catalog.
     fn hides(&self, _: ListKind, _upstream_name: &str) -> bool {
         false
+    }
+
+    /// Names of the HTTP headers of clients that it gets.
+    fn forwarded_headers(&self) -> &[String] {
+        &[]
     }
 
     /// Whether it is a process of this node, whose tasks no other node knows.

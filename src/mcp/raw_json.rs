@@ -15,11 +15,11 @@ use serde::{Deserialize, Deserializer, Serialize, Serializer, ser};
 use serde_json::value::RawValue;
 use smallvec::SmallVec;
 
-use super::scan::{DEPTH_MAX, MEMBERS_MAX, MemberRange, MemberRanges, scan};
+use super::scan::{MEMBERS_MAX, MemberRange, MemberRanges, UPSTREAM_DEPTH_MAX, scan};
 use crate::memory::Charge;
 
 /// Deepest nesting of a value. The node wraps parts of messages in a few levels of its own.
-const VALUE_DEPTH_MAX: usize = 2 * DEPTH_MAX;
+const VALUE_DEPTH_MAX: usize = UPSTREAM_DEPTH_MAX + 16;
 
 /// Most members of an object whose names are compared each with each, which is faster than a set.
 const COMPARED_MAX: usize = 12;

@@ -105,6 +105,22 @@ impl SharedState {
     }
 }
 
+/// Counts as one open server request of a request.
+struct AwaitedInput(Arc<SharedState>);
+
+impl AwaitedInput {
+    fn new(shared: Arc<SharedState>) -> AwaitedInput {
+        shared.change(|shared| shared.open += 1);
+        AwaitedInput(shared)
+    }
+}
+
+impl Drop for AwaitedInput {
+    fn drop(&mut self) {
+        self.0.change(|shared| shared.open -= 1);
+    }
+}
+
 /// Receiving end of a responder.
 pub struct Outbox {
     receiver: QueueReceiver<Outbound>,
@@ -150,6 +166,12 @@ impl Responder {
     #[must_use]
     pub fn awaits_input(&self) -> bool {
         self.shared.state.lock().open > 0
+    }
+
+    /// Lets this request wait for the client until the returned value is dropped, like an open server request.
+    #[must_use]
+    pub fn await_input(&self) -> impl Send + use<> {
+        AwaitedInput::new(self.shared.clone())
     }
 
     /// Number of progress reports of this request.
@@ -250,7 +272,7 @@ pub struct ServerRequest {
     id: Id,
     response: Option<oneshot::Receiver<ClientResult>>,
     /// Server requests of the request to which it belongs.
-    shared: Option<Arc<SharedState>>,
+    shared: Option<AwaitedInput>,
 }
 
 impl ServerRequest {
@@ -267,8 +289,18 @@ impl ServerRequest {
         shared: Option<Arc<SharedState>>,
     ) -> Result<ServerRequest, ServerRequestError> {
         let (id, response) = server_requests.open()?;
-        shared.iter().for_each(|shared| shared.change(|shared| shared.open += 1));
-        Ok(ServerRequest { server_requests, id, response: Some(response), shared })
+        Ok(ServerRequest {
+            server_requests,
+            id,
+            response: Some(response),
+            shared: shared.map(AwaitedInput::new),
+        })
+    }
+
+    /// The id that the client sees.
+    #[must_use]
+    pub fn id(&self) -> &Id {
+        &self.id
     }
 
     /// The message for the client.
@@ -285,7 +317,7 @@ impl ServerRequest {
         let response = self.response.take().ok_or(ServerRequestError::Disconnected)?;
         let unheard = async {
             match &self.shared {
-                Some(shared) => shared.wait_for(|shared| shared.is_unheard).await,
+                Some(AwaitedInput(shared)) => shared.wait_for(|shared| shared.is_unheard).await,
                 None => std::future::pending().await,
             }
         };
@@ -303,7 +335,6 @@ impl ServerRequest {
 impl Drop for ServerRequest {
     fn drop(&mut self) {
         self.server_requests.close(&self.id);
-        self.shared.iter().for_each(|shared| shared.change(|shared| shared.open -= 1));
     }
 }
 

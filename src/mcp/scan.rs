@@ -8,8 +8,10 @@ use std::ops::Range;
 use serde::de::{Error as _, IgnoredAny};
 use smallvec::SmallVec;
 
-/// Deepest nesting of arrays and objects in a message.
+/// Deepest nesting of arrays and objects in a message of a client.
 pub const DEPTH_MAX: usize = 64;
+/// The same in a message of an upstream. The official Python client reads 200 levels.
+pub(super) const UPSTREAM_DEPTH_MAX: usize = 190;
 /// Most members read at one level; more is refused as malformed.
 pub const MEMBERS_MAX: usize = 1024;
 

@@ -42,10 +42,13 @@ pub struct RequestContext {
     pub session_id: Option<String>,
     /// Whether other messages may precede the response.
     pub takes_stream: bool,
-    /// Of Streamable HTTP, the headers whose names begin with `mcp-` and those of a trace: name in lower
-    /// case, and value.
-    pub headers: Vec<(SmolStr, SmolStr)>,
+    /// The headers that an upstream gets. Of Streamable HTTP also those of a trace, and those whose names begin
+    /// with `mcp-`.
+    pub headers: Vec<Header>,
 }
+
+/// An HTTP header: its name in lower case, and its value.
+pub type Header = (SmolStr, SmolStr);
 
 impl RequestContext {
     /// Whether each message has its own headers. Otherwise its connection holds the session and the calls.

@@ -29,6 +29,8 @@ const LAST_ROUNDS_TIME: Duration = Duration::from_secs(3);
 const LAST_ROUNDS_INTERVAL: Duration = Duration::from_millis(100);
 /// Nodes that are tried, one after the other, until one has the end of a session.
 const END_ATTEMPTS: usize = 3;
+/// Nodes that a starting node asks. Some of them may have just started too.
+const ASKED_AT_START: usize = 3;
 /// Copies that are looked at before other tasks get their turn.
 const COPIES_AT_ONCE: usize = 1_024;
 
@@ -49,7 +51,9 @@ impl Pipeline {
     async fn ask_running_since(&self) -> bool {
         let placement = self.placement();
         let others = placement.places.iter().filter(|it| it.node != placement.node && it.is_reachable);
-        let asked = others.map(|it| self.ask(it.node, SessionRequest::RunningSince, Bytes::new(), SEND_TIME));
+        let asked = others
+            .take(ASKED_AT_START)
+            .map(|it| self.ask(it.node, SessionRequest::RunningSince, Bytes::new(), SEND_TIME));
         let times = join_all(asked).await.into_iter().filter_map(|body| serde_json::from_slice(&body?).ok());
         times.min().map(|time| self.moves.since.unix_ms.fetch_min(time, Ordering::Relaxed)).is_some()
     }

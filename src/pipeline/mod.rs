@@ -45,7 +45,7 @@ use futures_util::future::BoxFuture;
 use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
 
-pub use context::{Connection, RequestContext, Transport};
+pub use context::{Connection, Header, RequestContext, Transport};
 pub use copying::COPIES_BYTES_MAX;
 pub use delivery::{Events, StreamEvent};
 pub use forward::Homes;
@@ -325,10 +325,10 @@ impl Pipeline {
         snapshot::current_rates(self.snapshots.clone())
     }
 
-    /// Whether requests can be traced now.
-    #[must_use]
-    pub fn is_tracing(&self) -> bool {
-        self.traces.are_made()
+    /// Tells whether an upstream gets the header of clients with a given name, which is in lower case.
+    pub fn forwards_header(&self) -> impl Fn(&str) -> bool {
+        let routes = self.routes();
+        move |name| routes.forwards_header(name)
     }
 
     /// The sessions of this node.

@@ -40,6 +40,10 @@ pub(super) fn parse(frame: Bytes, context: &RequestContext) -> Result<Parsed, Re
     if let (Message::Request(request), Era::Modern) = (&message, revision.era()) {
         check_form(request, context).map_err(|error| Rejected::of(&request.id, error))?;
     }
+    let mut for_upstreams = context.headers.iter().filter(|(name, _)| !name.starts_with("mcp-")).peekable();
+    if let (Message::Request(request), Some(_)) = (&mut message, for_upstreams.peek()) {
+        request.meta.headers = Some(for_upstreams.cloned().collect());
+    }
     Ok(Parsed { message, revision })
 }
 

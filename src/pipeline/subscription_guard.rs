@@ -5,10 +5,12 @@
 //! that the method does not exist.
 
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use futures_util::StreamExt;
 use futures_util::stream::iter;
+use serde_json::json;
 use tokio::sync::mpsc;
 use tokio_util::sync::{CancellationToken, DropGuard};
 
@@ -20,6 +22,7 @@ use crate::access::Rights;
 use crate::mcp::refusal::Refusal;
 use crate::mcp::{
     Caller, Era, Held, Id, Meta, Method, RawObject, Request, Responder, RpcError, SessionPort as _, code,
+    encode_notification, raw,
 };
 use crate::session::Session;
 
@@ -88,6 +91,7 @@ pub(super) async fn renew(pipeline: Arc<Pipeline>) {
 
 /// Subscribes for a `session` that this node has taken over, and notifies it: it may have missed changes.
 pub(super) async fn restore(pipeline: Arc<Pipeline>, session: Arc<Session>) {
+    let is_told = AtomicBool::new(false);
     let restore_one = async |uri: Arc<str>| {
         let (request, rights) = (request_for(&uri), pipeline.rights(&session.params().principal));
         let is_served = |rights| {
@@ -102,6 +106,11 @@ pub(super) async fn restore(pipeline: Arc<Pipeline>, session: Arc<Session>) {
             match try_subscribe(&pipeline, &caller_of(&session), &uri).await {
                 // The upstream is down or busy.
                 Err(error) if error.code == code::INTERNAL || Refusal::of(&error).is_some() => {
+                    if error.code == Refusal::SubscriptionsFull.code()
+                        && !is_told.swap(true, Ordering::Relaxed)
+                    {
+                        tell_of_pause(&pipeline, &session, &error);
+                    }
                     tokio::time::sleep(backoff).await;
                 }
                 subscribed => {
@@ -113,6 +122,16 @@ pub(super) async fn restore(pipeline: Arc<Pipeline>, session: Arc<Session>) {
         }
     };
     iter(session.subscriptions()).for_each_concurrent(AT_ONCE, restore_one).await;
+}
+
+/// Tells the client of `session` and the operator that some of its subscriptions wait for room on this node.
+fn tell_of_pause(pipeline: &Pipeline, session: &Session, error: &RpcError) {
+    let text = "some subscriptions of a session that has moved here get no updates until there is room";
+    pipeline.recorder.refused(Refusal::SubscriptionsFull.name());
+    tracing::warn!(address = %session.params().address, reason = error.message, "{text}");
+    let params =
+        json!({ "level": "error", "logger": "erlmcp", "data": format!("{text}: {}", error.message) });
+    session.push(encode_notification(&Method::LogMessage, Some(&raw(&params))));
 }
 
 /// The request that subscribes to `uri`.

@@ -16,7 +16,7 @@ use super::rewrite::{exposed_uri, with_links};
 use super::routes::Routes;
 use crate::mcp::{
     CallResult, Caller, Era, ListKind, Method, RawJson, RawObject, Request, Responder, Routing, RpcError,
-    Served, add_cache_meta, code, is_tool_error, raw,
+    Served, add_cache_meta, code, is_tool_error, older, raw,
 };
 use crate::telemetry::metrics::{Metric, TOOL_ERROR};
 use crate::util::clock;
@@ -42,6 +42,9 @@ impl Resolved {
             let (routes, routed) =
                 (&self.routes, RoutedRequest { merged: &self.merged, request, caller, responder });
             let result = match &self.target {
+                Target::Entry(route) if request.method == Method::Complete => {
+                    Box::pin(routes.complete(&routed, route)).await
+                }
                 Target::Entry(route) => {
                     let result = pin!(routes.forward(&routed, route));
                     if route.kind == ListKind::Tools {
@@ -99,6 +102,17 @@ impl Routes {
             self.metrics.add_to(Metric::ToolCallsFailed, name, 1);
         }
         result
+    }
+
+    /// The node declares completions for all providers. One that has none completes nothing.
+    async fn complete(&self, routed: &RoutedRequest<'_>, route: &Route) -> CallResult {
+        if routed.merged.capabilities[route.provider].0.present("completions").is_some() {
+            match self.forward(routed, route).await {
+                Err(error) if error.code == code::METHOD_NOT_FOUND => {}
+                response => return response,
+            }
+        }
+        Ok(raw(&json!({ "completion": { "values": [] } })))
     }
 
     async fn to_all(&self, routed: &RoutedRequest<'_>) -> CallResult {
@@ -179,7 +193,8 @@ impl Routes {
     ) -> CallResult {
         self.tasks.open_related(routed.caller, index, &mut request)?;
         let result = self.providers[index].serve(&request, routed.caller, routed.responder).await?;
-        Ok(self.tasks.expose(routed, index, with_links(self.providers[index].prefix(), result)))
+        let result = older::fit(routed.caller.version, with_links(self.providers[index].prefix(), result));
+        Ok(self.tasks.expose(routed, index, result))
     }
 }
 

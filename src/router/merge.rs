@@ -9,6 +9,7 @@ use parking_lot::RwLock;
 use serde_json::{Value, json};
 
 use super::listing::Pages;
+use super::rewrite::expose_app;
 use crate::access::{Decision, Rights, Usable};
 use crate::mcp::{
     Catalog, HeaderParam, Item, List, ListKind, NODE_PROVIDER, RawJson, RawObject, RpcError,
@@ -164,11 +165,11 @@ impl Merged {
         let alone =
             || routes.upstream_name.get(name).filter(|all| all.len() == 1).and_then(|all| all.first());
         let with_prefix = || {
-            let (upstream, upstream_name) = name.split_once(kind.separator())?;
-            let is_meant = |provider: usize| {
-                *self.sources[provider].name == *upstream && self.sources[provider].prefix.is_none()
-            };
-            routes.exposed.get(upstream_name).filter(|route| is_meant(route.provider))
+            let mut bare = self.sources.iter().enumerate().filter(|(_, source)| source.prefix.is_none());
+            bare.find_map(|(provider, source)| {
+                let route = routes.exposed.get(&*kind.unprefixed(&source.name, name)?);
+                route.filter(|route| route.provider == provider)
+            })
         };
         routes.exposed.get(name).or_else(alone).or_else(with_prefix)
     }
@@ -261,6 +262,7 @@ fn renamed(kind: ListKind, provider: &str, item: &Item) -> Item {
     let key: Arc<str> = kind.prefixed(provider, &item.key).into();
     let Ok(mut members) = item.raw.to_object() else { unreachable!("an item is an object") };
     members.set(kind.key(), raw(&*key));
+    expose_app(provider, &mut members);
     Item { key, raw: members.to_raw() }
 }
 

@@ -66,8 +66,7 @@ impl Provider for NameDropper {
         Some("up")
     }
     fn catalog(&self, _: Era) -> watch::Receiver<Arc<Catalog>> {
-        let capabilities =
-            json!({"tasks": {}, "resources": {}, "extensions": {"io.modelcontextprotocol/tasks": {}}});
+        let capabilities = json!({"tasks": {}, "resources": {}, "completions": {}, "extensions": {"io.modelcontextprotocol/tasks": {}}});
         let capabilities = ServerCapabilities(RawObject::parse(&capabilities.to_string()).unwrap());
         let mut catalog = Catalog { capabilities, ..Catalog::default() };
         for (kind, upstream_name) in

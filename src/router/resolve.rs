@@ -8,7 +8,7 @@ use super::routes::Routes;
 use crate::access::Rights;
 use crate::mcp::{
     Caller, Catalog, Era, HeaderParam, ListKind, Method, Notification, RawJson, RawObject, Request,
-    ResolvedName, Routing, RpcError,
+    ResolvedName, Routing, RpcError, uri,
 };
 
 /// The target of one message, with the routes and the lists in which it was found.
@@ -82,10 +82,8 @@ impl Routes {
             || self.providers.iter().enumerate().filter(|(_, provider)| merged.rights.reach(provider.name()));
         let not_listed = || reached().filter(|(_, provider)| !provider.is_listed());
         for (index, provider) in not_listed() {
-            if let Some(own) =
-                provider.prefix().and_then(|prefix| name.strip_prefix(&kind.prefixed(prefix, "")))
-            {
-                return Ok(Route::unlisted(kind, index, own, name));
+            if let Some(own) = provider.prefix().and_then(|prefix| kind.unprefixed(prefix, name)) {
+                return Ok(Route::unlisted(kind, index, &own, name));
             }
         }
         let unknown = unknown(kind, name);
@@ -111,36 +109,56 @@ impl Routes {
     /// First by the list, then by the templates. Otherwise any provider with resources may have it.
     fn by_uri(&self, merged: &Merged, uri: &str) -> Target {
         let kind = ListKind::Resources;
-        if let Some(route) = merged.route(kind, uri).cloned().or_else(|| self.by_template(merged, uri)) {
+        let is_marked = uri::is_marked(uri);
+        let by_template = || (!is_marked).then(|| self.by_template(merged, uri)).flatten();
+        if let Some(route) = merged.route(kind, uri).cloned().or_else(by_template) {
             return Target::Entry(route);
         }
         // An unlisted one from a result. Another provider may have URIs that begin like this.
         let by_prefix = self.providers.iter().enumerate().find_map(|(index, provider)| {
             let prefix = provider.prefix().filter(|_| merged.rights.reach(provider.name()))?;
-            let own = uri.strip_prefix(&kind.prefixed(prefix, ""))?;
-            Some(Route::unlisted(kind, index, own, uri))
+            Some(Route::unlisted(kind, index, &kind.unprefixed(prefix, uri)?, uri))
         });
+        if let Some(route) = by_prefix.clone().filter(|_| is_marked) {
+            return Target::Entry(route);
+        }
+        let by_prefix = by_prefix.or_else(|| by_own_template(merged, uri).filter(|_| !is_marked));
         let offering =
             merged.capabilities.iter().enumerate().filter(|(_, has)| has.0.get("resources").is_some());
-        let others = offering.map(|(index, _)| Route::unlisted(kind, index, uri, uri)).collect();
+        // The only upstream has no prefix, and may be another gateway.
+        let offering = offering.filter(|(index, _)| !is_marked || self.providers[*index].prefix().is_none());
+        let is_asked =
+            |index| by_prefix.as_ref().is_some_and(|it| it.provider == index && *it.upstream_name == *uri);
+        let others = offering.filter(|(index, _)| !is_asked(*index));
+        let others = others.map(|(index, _)| Route::unlisted(kind, index, uri, uri)).collect();
         Target::Search { uri: uri.into(), by_prefix, others }
     }
 
     /// The template whose literal ends match `uri`; the longest start wins.
     fn by_template(&self, merged: &Merged, uri: &str) -> Option<Arc<Route>> {
-        let fits = merged.templates().filter_map(|(template, route)| {
-            let (start, _) = template.split_once('{')?;
-            let (_, end) = template.rsplit_once('}')?;
-            let fits = uri.len() >= start.len() + end.len() && uri.starts_with(start) && uri.ends_with(end);
-            fits.then_some((start.len(), template, route))
-        });
-        let (_, template, route) = fits.max_by_key(|(start, template, _)| (*start, (*template).clone()))?;
-        let prefix = self.providers[route.provider].prefix();
-        let prefix = prefix.map(|prefix| ListKind::Templates.prefixed(prefix, "")).unwrap_or_default();
-        let is_prefixed = **template != *route.upstream_name && uri.starts_with(&prefix);
-        let upstream_name = if is_prefixed { &uri[prefix.len()..] } else { uri };
-        Some(Route::unlisted(ListKind::Resources, route.provider, upstream_name, uri))
+        let fits =
+            merged.templates().filter_map(|(template, route)| Some((fit(template, uri)?, template, route)));
+        let (_, _, route) = fits.max_by_key(|(start, template, _)| (*start, (*template).clone()))?;
+        let kind = ListKind::Resources;
+        let own = self.providers[route.provider].prefix().and_then(|prefix| kind.unprefixed(prefix, uri));
+        Some(Route::unlisted(kind, route.provider, own.as_deref().unwrap_or(uri), uri))
     }
+}
+
+/// Bytes before the first variable of `template`, if its literal ends match `uri`.
+fn fit(template: &str, uri: &str) -> Option<usize> {
+    let ((start, _), (_, end)) = (template.split_once('{')?, template.rsplit_once('}')?);
+    (uri.len() >= start.len() + end.len() && uri.starts_with(start) && uri.ends_with(end))
+        .then_some(start.len())
+}
+
+/// The route of a `uri` without a prefix, if the templates of only one provider match it.
+fn by_own_template(merged: &Merged, uri: &str) -> Option<Arc<Route>> {
+    let matching =
+        merged.templates().filter(|(_, route)| fit(&route.upstream_name, uri).is_some_and(|start| start > 0));
+    let mut providers = matching.map(|(_, route)| route.provider);
+    let first = providers.next()?;
+    providers.all(|other| other == first).then(|| Route::unlisted(ListKind::Resources, first, uri, uri))
 }
 
 fn by_reference(merged: &Merged, params: &RawObject) -> Result<Arc<Route>, RpcError> {

@@ -1,7 +1,7 @@
 //! Names in the messages of one provider, as its clients know them: URIs of resources and ids of tasks.
 //!
 //! Several providers may have the same URI. With the provider's prefix each one leads back to where it came
-//! from: in links, in embedded resources, and in notifications.
+//! from: in links, in embedded resources, in notifications, and where a tool names the page of its MCP App.
 
 use std::sync::Arc;
 
@@ -59,6 +59,7 @@ const HOLDERS: [&str; 6] = ["content", "contents", "messages", "resource", "reso
 
 /// Gives each resource in `message` the name that leads back to the provider with this prefix.
 pub(super) fn expose_links(prefix: &str, message: &mut RawObject) {
+    expose_app(prefix, message);
     let expose = |held: &mut RawObject| {
         if let Some(uri) = held.text("uri") {
             held.set("uri", raw(&exposed_uri(prefix, &uri)));
@@ -79,8 +80,28 @@ pub(super) fn expose_links(prefix: &str, message: &mut RawObject) {
     }
 }
 
+/// Gives the page that the `_meta` of `holder` names the URI that leads back to the provider with this prefix.
+pub(super) fn expose_app(prefix: &str, holder: &mut RawObject) {
+    let expose = |members: &mut RawObject, key: &str| {
+        let uri = members.text(key).map(|uri| exposed_uri(prefix, &uri));
+        uri.map(|uri| members.set(key, raw(&uri))).is_some()
+    };
+    let Some(mut meta) = holder.object("_meta") else { return };
+    let mut is_changed = expose(&mut meta, "ui/resourceUri") | expose(&mut meta, "openai/outputTemplate");
+    if let Some(mut ui) = meta.object("ui")
+        && expose(&mut ui, "resourceUri")
+    {
+        meta.set("ui", ui.to_raw());
+        is_changed = true;
+    }
+    if is_changed {
+        holder.set("_meta", meta.to_raw());
+    }
+}
+
+/// Whether `text` may have a member `uri` or `resourceUri`.
 fn names_resources(text: &RawJson) -> bool {
-    text.get().contains("\"uri\"")
+    text.get().contains("ri\"")
 }
 
 #[cfg(test)]

@@ -26,6 +26,8 @@ use crate::telemetry::metrics::Registry;
 pub struct Routes {
     pub(super) providers: Arc<[Arc<dyn Provider>]>,
     pub(super) tasks: Tasks,
+    /// Names of the headers of clients that some provider gets, in lower case.
+    forwarded_headers: Vec<String>,
     legacy: Followed,
     modern: Followed,
     pub(super) metrics: Arc<Registry>,
@@ -58,7 +60,9 @@ impl Routes {
         }
         let providers: Arc<[_]> = providers.into();
         let tasks = Tasks { memory: shared.tasks.clone(), providers: providers.clone() };
+        let forwarded = providers.iter().flat_map(|provider| provider.forwarded_headers());
         let routes = Arc::new(Routes {
+            forwarded_headers: forwarded.map(|name| name.to_ascii_lowercase()).collect(),
             providers,
             tasks,
             legacy,
@@ -73,6 +77,12 @@ impl Routes {
             warn_of_names(&eras.map(|era| named.catalog(era)));
         }));
         routes
+    }
+
+    /// Whether some provider gets the header `name` of clients, which is in lower case.
+    #[must_use]
+    pub fn forwards_header(&self, name: &str) -> bool {
+        self.forwarded_headers.iter().any(|forwarded| forwarded == name)
     }
 
     /// Ends the tasks that follow the providers; requests go on.

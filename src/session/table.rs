@@ -509,12 +509,12 @@ mod tests {
     fn a_session_that_was_rebuilt_without_its_copy_replaces_it_only_by_a_change_of_its_client() {
         let (home, other) = (sessions(config::Session::default()), sessions(config::Session::default()));
         let first = home.open(None, params("a"), 0).unwrap();
-        home.subscribe(&first, "copied");
+        _ = home.subscribe(&first, "copied");
         let second = other.open(Some(first.id()), params("a"), 0).unwrap();
         other.take_over(&second, other.epoch(), 9, Vec::new());
         crate::mcp::SessionPort::change_at_upstream(&*second, "up", &|at| at.has_state = true);
         assert!(second.copy().is_some() && second.counter() < first.counter());
-        other.subscribe(&second, "new");
+        _ = other.subscribe(&second, "new");
         assert!(second.counter() > first.counter());
     }
 

@@ -26,8 +26,8 @@ use crate::mcp::{Id, one_line};
 use crate::memory::Charge;
 use crate::net::{self, Admitted, Serving, Socket};
 use crate::pipeline::{
-    Connection, Events, OutputQueue, Pipeline, Rejected, Reply, RequestContext, StreamEvent, Transport,
-    until_written,
+    Connection, Events, Header, OutputQueue, Pipeline, Rejected, Reply, RequestContext, StreamEvent,
+    Transport, until_written,
 };
 
 /// Requests that may wait until others have ended. Further ones are refused.
@@ -142,6 +142,12 @@ impl Conversation {
             output: None,
             credential: if transport == Transport::Tcp { Credential::Awaited } else { Credential::Accepted },
         })
+    }
+
+    /// Gives its requests the `headers` of the request that has opened the connection.
+    pub(super) fn with_headers(mut self: Box<Self>, headers: Vec<Header>) -> Box<Conversation> {
+        self.context.headers = headers;
+        self
     }
 
     /// Lets it end with `key`.

@@ -30,7 +30,7 @@ use parking_lot::Mutex;
 use tokio::io::AsyncWriteExt;
 use tokio::time::timeout;
 
-use super::connection_info::ConnectionInfo;
+use super::connection_info::{ConnectionInfo, FIRST_BUFFER_BYTES};
 use super::event_stream::{StreamBody, StreamHandle};
 use super::response;
 use super::response_body::ResponseBody;
@@ -59,7 +59,7 @@ const REFUSED_BODY_MAX: usize = 4096;
 /// Bytes of the body of any other refused connection: running calls may wait for responses of their clients.
 const LAST_BODY_MAX: usize = 256 * 1024;
 
-/// Time without a request after which a connection is parked.
+/// Time without a request after which a connection is parked, unless its buffer has grown.
 const PARK_TIME: Duration = Duration::from_secs(1);
 
 /// Response to plain HTTP on a port with TLS.
@@ -74,6 +74,8 @@ struct LastResponse {
     stream: StreamHandle,
     /// The connection ends with that stream.
     closes: bool,
+    /// A request has made the read buffer grow.
+    has_grown: bool,
 }
 
 /// The way in which a connection goes on without hyper.
@@ -124,7 +126,7 @@ impl HttpProtocol {
         let limits = &config.http;
         let mut http = http1::Builder::new();
         // The socket has the time limit for heads.
-        http.header_read_timeout(None).max_buf_size(limits.header_bytes_max.max(8192));
+        http.header_read_timeout(None).max_buf_size(limits.header_bytes_max.max(FIRST_BUFFER_BYTES));
         let socket_limits = SocketLimits {
             memory: edge
                 .as_ref()
@@ -207,11 +209,11 @@ impl HttpProtocol {
             {
                 rates.warn_of_proxy(address);
             }
-            let sender = ConnectionInfo {
-                client: Client::identify(remote.client(request.headers()).0),
-                connection: Some(connection.clone()),
-                key: None,
-            };
+            let sender = ConnectionInfo::of(&request, &remote, Some(connection.clone()));
+            let body = request.body().size_hint().exact();
+            if sender.head_bytes > 0 || body.is_none_or(|bytes| bytes > FIRST_BUFFER_BYTES as u64) {
+                last.lock().has_grown = true;
+            }
             self.respond(request, sender, activity.begin(), &last)
         });
         let mut exchange = self.http.serve_connection(TokioIo::new(socket), service).with_upgrades();
@@ -226,7 +228,7 @@ impl HttpProtocol {
                 if std::mem::replace(&mut begun, activity.begun()) != begun {
                     quiet = Deadline::after(PARK_TIME);
                 }
-                quiet.poll_unpin(cx).map(|()| None)
+                if last.lock().has_grown { Poll::Ready(None) } else { quiet.poll_unpin(cx).map(|()| None) }
             }
         });
         let served = tokio::select! {
@@ -291,7 +293,8 @@ impl HttpProtocol {
             return Ok(response.map(Either::Left));
         }
         let (closes, response) = (is_last || says_close(response.headers()), response.map(StreamBody::new));
-        *last.lock() = LastResponse { upgrade: None, stream: response.body().handle(), closes };
+        let mut last = last.lock();
+        (last.upgrade, last.stream, last.closes) = (None, response.body().handle(), closes);
         Ok(response.map(Either::Right))
     }
 
@@ -359,8 +362,8 @@ impl Protocol for HttpProtocol {
         let is_whole = Arc::new(AtomicBool::new(false));
         let service = service_fn(|mut request: Request<Incoming>| {
             has_asked.store(true, Ordering::Relaxed);
-            let client = Client::identify(remote.client(request.headers()).0);
-            sign(&mut request, ConnectionInfo { client, connection: None, key: None });
+            let sender = ConnectionInfo::of(&request, &remote, None);
+            sign(&mut request, sender);
             let (routes, is_whole) = (self.routes.clone(), is_whole.clone());
             let is_forwarded = self.edge.as_ref().is_some_and(|edge| edge.pipeline.has_successor());
             Box::pin(async move {

@@ -12,6 +12,7 @@ use tokio::io::{AsyncRead as _, ReadBuf};
 use tokio_util::io::poll_write_buf;
 
 use super::HttpService;
+use super::filler::Filler;
 use super::link::{Link, Received};
 use super::partial::{Abandoned, Partial};
 use crate::auth::ClientKey;
@@ -36,6 +37,7 @@ pub(super) struct Lines<'a> {
     socket: &'a mut Socket<Stream>,
     bytes_max: usize,
     partial: Partial<'a>,
+    filler: Filler,
     /// Beginning of a line, up to the last read.
     head: Vec<u8>,
     /// The rest of the last read.
@@ -62,6 +64,7 @@ impl<'a> Lines<'a> {
             socket,
             bytes_max: http.body_bytes_max,
             partial: Partial::new(&service.pipeline.memory().requests, client, time),
+            filler: Filler::default(),
             head: Vec::new(),
             rest: Bytes::new(),
             has_begun,
@@ -73,36 +76,38 @@ impl<'a> Lines<'a> {
 
     /// The next whole line that is not empty, if one has arrived.
     fn take_line(&mut self) -> Result<Option<Bytes>, RpcError> {
-        loop {
-            let end = memchr::memchr(b'\n', &self.rest).map(|at| at + 1);
-            let part = match end.filter(|end| *end < self.rest.len()) {
-                Some(end) => self.rest.split_to(end),
-                None => std::mem::take(&mut self.rest),
-            };
-            if self.head.len() + part.len() > self.bytes_max {
-                return Err(Abandoned::TooLarge(self.bytes_max).into());
-            }
-            self.head.extend_from_slice(if self.head.is_empty() { part.trim_ascii_start() } else { &part });
-            if !*self.has_begun && self.head.first().is_some_and(|first| *first != b'{') {
-                let text = "this port takes one JSON-RPC message per line, and the first must be an object";
-                return Err(RpcError::parse(text));
-            }
-            if end.is_none() && (!self.is_at_end || self.head.is_empty()) {
-                return Ok(None);
-            }
-            self.partial.end();
-            let line = Bytes::from(std::mem::take(&mut self.head));
-            if line.is_empty() {
-                continue;
-            }
-            if !std::mem::replace(self.has_begun, true) {
-                Pipeline::check_syntax(&line)?;
-            }
-            return Ok(Some(line));
+        if self.head.is_empty() {
+            let blank = self.rest.len() - self.rest.trim_ascii_start().len();
+            // Some clients end each message with an empty line.
+            self.filler.add(blank.saturating_sub(2));
+            self.rest.advance(blank);
         }
+        let end = memchr::memchr(b'\n', &self.rest).map(|at| at + 1);
+        let part = match end.filter(|end| *end < self.rest.len()) {
+            Some(end) => self.rest.split_to(end),
+            None => std::mem::take(&mut self.rest),
+        };
+        if self.head.len() + part.len() > self.bytes_max {
+            return Err(Abandoned::TooLarge(self.bytes_max).into());
+        }
+        self.head.extend_from_slice(&part);
+        if !*self.has_begun && self.head.first().is_some_and(|first| *first != b'{') {
+            let text = "this port takes one JSON-RPC message per line, and the first must be an object";
+            return Err(RpcError::parse(text));
+        }
+        if end.is_none() && (!self.is_at_end || self.head.is_empty()) {
+            return Ok(None);
+        }
+        self.partial.end();
+        let line = Bytes::from(std::mem::take(&mut self.head));
+        if !std::mem::replace(self.has_begun, true) {
+            Pipeline::check_syntax(&line)?;
+        }
+        Ok(Some(line))
     }
 
     fn poll_read(&mut self, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
+        ready!(self.filler.poll(cx));
         self.rest = ready!(BUFFER.with_borrow_mut(|buffer| {
             let mut part = ReadBuf::new(buffer);
             Pin::new(&mut *self.socket)
@@ -170,6 +175,6 @@ impl Link for Lines<'_> {
     }
 
     fn is_idle(&self) -> bool {
-        self.head.is_empty()
+        self.head.is_empty() && !self.filler.is_pausing()
     }
 }

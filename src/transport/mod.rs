@@ -4,6 +4,7 @@ mod body;
 mod connection_info;
 mod conversation;
 mod event_stream;
+mod filler;
 mod http;
 mod lines;
 mod link;

@@ -8,7 +8,7 @@ use axum::Router as Routes;
 use axum::extract::{Extension, Request, State};
 use axum::response::Response;
 use axum::routing::{any, get, post};
-use http::StatusCode;
+use http::{HeaderMap, StatusCode};
 
 use super::connection_info::ConnectionInfo;
 use super::sse_pair::{self, SseStreams};
@@ -16,7 +16,7 @@ use super::streamable::{self, guard};
 use super::websocket;
 use crate::auth::host_check::HostCheck;
 use crate::config::ServiceConfig;
-use crate::pipeline::Pipeline;
+use crate::pipeline::{Header, Pipeline};
 
 /// The HTTP service.
 pub struct HttpService {
@@ -63,6 +63,14 @@ impl HttpService {
         &self.pipeline
     }
 
+    /// Those of the `headers` of a client that an upstream gets, and those that `is_wanted` selects by name.
+    pub(super) fn kept_headers(&self, headers: &HeaderMap, is_wanted: fn(&str) -> bool) -> Vec<Header> {
+        let is_forwarded = self.pipeline.forwards_header();
+        let kept = headers.iter().filter(|(name, _)| is_wanted(name.as_str()) || is_forwarded(name.as_str()));
+        kept.map(|(name, value)| (name.as_str().into(), String::from_utf8_lossy(value.as_bytes()).into()))
+            .collect()
+    }
+
     /// Check of Host and Origin, also for other routes.
     #[must_use]
     pub fn host_check(&self) -> &HostCheck {
@@ -92,7 +100,8 @@ async fn open_websocket(
 
 async fn open_sse(State(service): Service, sender: Extension<ConnectionInfo>, request: Request) -> Response {
     let (head, _) = request.into_parts();
-    guard(&service, sender.0, &head, |sender| ready(Ok(sse_pair::open(&service, &sender)))).await
+    guard(&service, sender.0, &head, |sender| ready(Ok(sse_pair::open(&service, &sender, &head.headers))))
+        .await
 }
 
 async fn post_beside_sse(

@@ -16,8 +16,8 @@ use axum::response::Response;
 use bytes::Bytes;
 use futures_util::future::BoxFuture;
 use futures_util::{FutureExt as _, stream};
-use http::StatusCode;
 use http::request::Parts;
+use http::{HeaderMap, StatusCode};
 use parking_lot::Mutex;
 use tokio::sync::oneshot;
 use tokio_util::task::AbortOnDropHandle;
@@ -96,16 +96,26 @@ impl Drop for SseStream {
     }
 }
 
-/// Opens a stream.
-pub(super) fn open(service: &Arc<HttpService>, info: &ConnectionInfo) -> Response {
+/// The path under which a proxy serves the node, without a slash at its end; `None` unless it names a plain one.
+fn proxy_path(headers: &HeaderMap) -> Option<&str> {
+    let path = headers.get("x-forwarded-prefix")?.to_str().ok()?.trim_end_matches('/');
+    let is_plain = |byte: u8| byte.is_ascii_alphanumeric() || b"/-._~%".contains(&byte);
+    Some(path).filter(|path| path.starts_with('/') && !path.starts_with("//") && path.bytes().all(is_plain))
+}
+
+/// Opens a stream for a request with these `headers`.
+pub(super) fn open(service: &Arc<HttpService>, info: &ConnectionInfo, headers: &HeaderMap) -> Response {
     let Some(connection) = &info.connection else { return stopping(service) };
     let id = service.pipeline.sessions().ids().mint_for_connection(&info.client.principal);
     let (sender, posted) = queue::bounded(WAITING_MAX);
     service.sse_streams.0.lock().insert(id.clone(), (info.client.principal.clone(), sender));
     let below = info.client.principal.endpoint().map(|name| format!("/{name}")).unwrap_or_default();
-    let endpoint = Some(format!("event: endpoint\ndata: /mcp{below}{MESSAGES}?sessionId={id}\n\n").into());
+    let above = proxy_path(headers).filter(|_| info.is_proxied).unwrap_or_default();
+    let endpoint =
+        Some(format!("event: endpoint\ndata: {above}/mcp{below}{MESSAGES}?sessionId={id}\n\n").into());
     let ((sent, messages), (leave, leaves)) = (queue::bounded(1), oneshot::channel());
-    let conversation = Conversation::new(service, Transport::Sse, info.client.clone(), connection.clone());
+    let conversation = Conversation::new(service, Transport::Sse, info.client.clone(), connection.clone())
+        .with_headers(service.kept_headers(headers, |_| false));
     let queues = Queues { posted, first: None, messages: sent, sending: None };
     let task = tokio::spawn(converse(conversation, Box::new(queues), leaves));
     let open = SseStream {

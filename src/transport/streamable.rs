@@ -11,7 +11,6 @@ use bytes::Bytes;
 use futures_util::future::OptionFuture;
 use http::request::Parts;
 use http::{HeaderMap, HeaderValue, Request, StatusCode, header};
-use smol_str::SmolStr;
 
 use super::body;
 use super::connection_info::ConnectionInfo;
@@ -21,7 +20,8 @@ use super::{HttpService, sse, sse_pair};
 use crate::access::{Authenticated, Key, Roles};
 use crate::auth::host_check::OriginError;
 use crate::mcp::refusal::Refusal;
-use crate::mcp::{Era, RpcError};
+use crate::mcp::{Era, RpcError, TRACE_HEADERS};
+use crate::memory::Charge;
 use crate::pipeline::{Action, EncodedResponse, Home, Pipeline, Rejected, Reply, RequestContext, Transport};
 use crate::util::clock;
 
@@ -67,9 +67,12 @@ pub(super) async fn guard<F: Future<Output = Result<Response, Rejected>>>(
     } else if is_new && is_leaving(service, &sender) && !may_continue(service, parts) {
         Ok(stopping(service))
     } else {
-        match authenticate(service, parts) {
-            Ok(Authenticated { principal, key }) => {
-                (sender.client.principal, sender.key) = (principal, key);
+        let admitted = authenticate(service, parts).and_then(|Authenticated { principal, key }| {
+            (sender.client.principal, sender.key) = (principal, key);
+            charge_head(service, &sender)
+        });
+        match admitted {
+            Ok(_charge) => {
                 let ended = OptionFuture::from(sender.key.as_deref().map(Key::ended));
                 tokio::select! {
                     biased;
@@ -94,6 +97,13 @@ pub(super) async fn guard<F: Future<Output = Result<Response, Rejected>>>(
         headers.insert(header::ACCESS_CONTROL_EXPOSE_HEADERS, HeaderValue::from_static(EXPOSED));
     }
     response
+}
+
+/// Charges a large head. It may be that of a response that a call waits for.
+fn charge_head(service: &HttpService, sender: &ConnectionInfo) -> Result<Option<Charge>, RpcError> {
+    let charge = |bytes| service.pipeline.memory().requests.reserve_awaited(sender.client.key(), bytes);
+    let bytes = Some(sender.head_bytes).filter(|bytes| *bytes > 0);
+    Ok(bytes.map(|bytes| charge(bytes).ok_or(Refusal::ClientMemoryFull)).transpose()?)
 }
 
 /// The sender of a request, by its header `Authorization` and its path.
@@ -237,22 +247,15 @@ fn context(
     headers: &HeaderMap,
     takes_stream: bool,
 ) -> RequestContext {
-    let is_tracing = service.pipeline.is_tracing();
-    let (mut session_id, mut ours) = (None, Vec::new());
-    for (name, value) in headers {
-        let name = name.as_str();
-        if name == SESSION_ID.as_str() {
-            session_id = session_id.or(Some(value));
-        } else if name.starts_with("mcp-") || is_tracing && name.starts_with("trace") {
-            ours.push((SmolStr::new(name), SmolStr::new(String::from_utf8_lossy(value.as_bytes()))));
-        }
-    }
+    let is_ours =
+        |name: &str| name.starts_with("mcp-") && name != SESSION_ID || TRACE_HEADERS.contains(&name);
+    let session_id = headers.get(SESSION_ID);
     RequestContext {
         transport: Transport::StreamableHttp,
         client: sender.client.clone(),
         session_id: session_id.map(|id| String::from_utf8_lossy(id.as_bytes()).into_owned()),
         takes_stream,
-        headers: ours,
+        headers: service.kept_headers(headers, is_ours),
     }
 }
 

@@ -29,7 +29,7 @@ use crate::access::Key;
 use crate::auth::Client;
 use crate::mcp::RpcError;
 use crate::net::{Socket, Stream, part};
-use crate::pipeline::Transport;
+use crate::pipeline::{Header, Transport};
 
 /// Subprotocol of MCP, chosen if the client offers it.
 const SUBPROTOCOL: &str = "mcp";
@@ -47,7 +47,7 @@ const PARTING_TIME: Duration = Duration::from_secs(1);
 /// Mark in the extensions of a response: the connection goes on as a WebSocket of this service, for the
 /// client.
 #[derive(Clone)]
-pub(super) struct BecomesWebSocket(Arc<HttpService>, Client, Option<Arc<Key>>);
+pub(super) struct BecomesWebSocket(Arc<HttpService>, Client, Option<Arc<Key>>, Box<[Header]>);
 
 /// Responds to the request to change to a WebSocket; another request gets status 426.
 pub(super) fn accept(service: &Arc<HttpService>, sender: ConnectionInfo, headers: &HeaderMap) -> Response {
@@ -73,7 +73,8 @@ pub(super) fn accept(service: &Arc<HttpService>, sender: ConnectionInfo, headers
     if has(header::SEC_WEBSOCKET_PROTOCOL, SUBPROTOCOL) {
         response.headers_mut().insert(header::SEC_WEBSOCKET_PROTOCOL, HeaderValue::from_static(SUBPROTOCOL));
     }
-    response.extensions_mut().insert(BecomesWebSocket(service.clone(), sender.client, sender.key));
+    let forwarded = service.kept_headers(headers, |_| false).into();
+    response.extensions_mut().insert(BecomesWebSocket(service.clone(), sender.client, sender.key, forwarded));
     response
 }
 
@@ -87,13 +88,15 @@ pub(super) struct WebSocket {
     service: Arc<HttpService>,
     client: Client,
     key: Option<Arc<Key>>,
+    /// Those of its first request that an upstream gets.
+    headers: Box<[Header]>,
 }
 
 impl WebSocket {
     /// Serves a client whose request was answered with `becomes`.
     pub(super) fn new(becomes: BecomesWebSocket) -> WebSocket {
-        let BecomesWebSocket(service, client, key) = becomes;
-        WebSocket { service, client, key }
+        let BecomesWebSocket(service, client, key, headers) = becomes;
+        WebSocket { service, client, key, headers }
     }
 
     /// Serves the client until one of both ends the connection.
@@ -123,6 +126,7 @@ impl WebSocket {
                         self.client.clone(),
                         connection.clone(),
                     )
+                    .with_headers(self.headers.to_vec())
                     .until_ended(self.key.as_deref())
                 };
                 let mut conversation = client.take().unwrap_or_else(new);
@@ -309,7 +313,7 @@ impl Link for Frames<'_> {
     }
 
     fn is_idle(&self) -> bool {
-        !self.stream.get_ref().is_partial()
+        !self.stream.get_ref().is_partial() && !self.stream.get_ref().is_pausing()
     }
 }
 

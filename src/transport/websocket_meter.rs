@@ -9,12 +9,15 @@ use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio_tungstenite::tungstenite::protocol::frame::FrameHeader;
 use tokio_tungstenite::tungstenite::protocol::frame::coding::OpCode;
 
+use super::filler::Filler;
 use crate::net::{Socket, Stream};
 
 /// Longest frame header (RFC 6455, section 5.2).
 const HEADER_BYTES_MAX: usize = 14;
 /// Bytes that are read in one turn, so that evicted messages free their memory before more is taken.
 const TURN_BYTES: usize = 64 * 1024;
+/// Bytes that take as much CPU time as one frame.
+const FRAME_BYTES: usize = 256;
 
 /// A socket, and the position of its input within frames and messages.
 pub(super) struct Meter<'a> {
@@ -38,6 +41,9 @@ struct Position {
     message: usize,
     /// Most bytes that a message had. The buffer for frames keeps that size.
     largest: usize,
+    /// Frames that have begun since the last read.
+    frames: usize,
+    filler: Filler,
 }
 
 impl<'a> Meter<'a> {
@@ -49,6 +55,11 @@ impl<'a> Meter<'a> {
     /// Whether the input ends within a frame or a message.
     pub(super) fn is_partial(&self) -> bool {
         self.position.header_bytes > 0 || self.position.missing > 0 || self.position.is_fragmented
+    }
+
+    /// Whether it is not read for a while.
+    pub(super) fn is_pausing(&self) -> bool {
+        self.position.filler.is_pausing()
     }
 
     /// Size of the buffer for frames, at most.
@@ -90,6 +101,8 @@ impl Position {
             Ok(Some((header, length))) => {
                 (self.header_bytes, self.missing) = (0, usize::try_from(length).unwrap_or(usize::MAX));
                 self.is_data = matches!(header.opcode, OpCode::Data(_));
+                self.frames += 1;
+                self.filler.add(usize::from(!self.is_data || length == 0 && !header.is_final));
                 self.is_fragmented = if self.is_data { !header.is_final } else { self.is_fragmented };
                 usize::try_from(cursor.position()).map_or(taken, |end| end - known)
             }
@@ -117,10 +130,12 @@ impl AsyncRead for Meter<'_> {
             cx.waker().wake_by_ref();
             return Poll::Pending;
         }
+        ready!(self.position.filler.poll(cx));
         ready!(Pin::new(&mut *self.socket).poll_read(cx, buf))?;
         self.socket.hand_over();
         self.position.pass(&buf.filled()[before..]);
-        self.turn = turn + buf.filled().len() - before;
+        self.turn =
+            turn + buf.filled().len() - before + FRAME_BYTES * std::mem::take(&mut self.position.frames);
         Poll::Ready(Ok(()))
     }
 }

@@ -8,10 +8,15 @@ use std::collections::BTreeMap;
 use std::path::PathBuf;
 use std::sync::Arc;
 
+use data_encoding::BASE64;
 use http::{HeaderMap, HeaderName, HeaderValue};
 use parking_lot::RwLock;
+use percent_encoding::percent_decode_str;
+use url::Url;
 
 use super::secrets::Secrets;
+use crate::config::Upstream;
+use crate::mcp::TRACE_HEADERS;
 
 /// Replaces each `${NAME}` by a variable of the node, and each `${file:PATH}` by the content of that file
 /// without line ends at its end.
@@ -51,6 +56,20 @@ pub(super) fn values(written: &BTreeMap<String, String>) -> Vec<Option<String>> 
     written.values().map(|text| resolve(text).ok()).collect()
 }
 
+/// The operator's headers for `upstream`: those of its section, and `Authorization` for a user in its URL.
+pub(super) fn written_headers(upstream: &Upstream) -> BTreeMap<String, String> {
+    let mut headers = upstream.headers.clone();
+    let url = upstream.url.as_deref().and_then(|url| Url::parse(url).ok());
+    if let Some(url) = url.filter(|url| !url.username().is_empty() || url.password().is_some())
+        && !headers.keys().any(|name| name.eq_ignore_ascii_case("authorization"))
+    {
+        let pair = [url.username(), url.password().unwrap_or_default()].join(":");
+        let pair: Vec<u8> = percent_decode_str(&pair).collect();
+        headers.insert("Authorization".to_owned(), format!("Basic {}", BASE64.encode(&pair)));
+    }
+    headers
+}
+
 /// Headers that the operator adds to each request to one upstream.
 pub(super) struct OwnHeaders {
     written: BTreeMap<String, String>,
@@ -71,7 +90,8 @@ impl OwnHeaders {
     pub(super) fn with<'a>(&self, headers: &'a HeaderMap) -> Cow<'a, HeaderMap> {
         let mut all = Cow::Borrowed(headers);
         for (name, value) in &*self.now.read() {
-            let is_of_client = name.as_str().starts_with("mcp-param-") || name.as_str().starts_with("trace");
+            let is_of_client =
+                name.as_str().starts_with("mcp-param-") || TRACE_HEADERS.contains(&name.as_str());
             if is_of_client || !headers.contains_key(name) {
                 all.to_mut().insert(name, value.clone());
             }

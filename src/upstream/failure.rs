@@ -140,6 +140,13 @@ pub(super) struct Meaning {
     pub(super) is_response: bool,
 }
 
+/// Whether an error may be about the session: "No valid session ID provided", "Server not initialized", ... It is
+/// only a reason to ask the upstream.
+pub(super) fn names_session(text: &[u8]) -> bool {
+    let text = String::from_utf8_lossy(text).to_ascii_lowercase();
+    text.contains("session") || text.contains("initializ")
+}
+
 /// Reason for a message that was longer than the configuration allows.
 pub(super) fn too_long(bytes_max: usize) -> String {
     format!("a message is longer than {bytes_max} bytes (gateway.message_bytes_max)")
@@ -174,6 +181,18 @@ impl Failure {
             Failure::ClientGone                   => [false,    false, false, false],
         };
         Meaning { is_before_work, is_end, is_outage, is_response }
+    }
+
+    /// Whether it may be the upstream's way to say that it has lost the session.
+    pub(super) fn may_be_loss_of_session(&self) -> bool {
+        match self {
+            // An upstream that is overloaded gets no further requests.
+            Failure::Status(HttpRefusal { status, body, .. }) => {
+                !matches!(status.as_u16(), 429 | 502..=504) || names_session(body)
+            }
+            Failure::Refused(error) => names_session(error.message.as_bytes()),
+            _ => false,
+        }
     }
 
     /// The text for the log, with what clients must not read: stderr, or why credentials were refused.

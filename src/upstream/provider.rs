@@ -4,13 +4,15 @@ use std::pin::{Pin, pin};
 use std::sync::Arc;
 use std::time::Duration;
 
+use futures_util::future::join_all;
 use tokio::sync::{broadcast, watch};
 
 use super::bridge;
-use super::client::progress_tokens;
+use super::client::{McpClient, progress_tokens};
 use super::failure::Failure;
 use super::permits::{NoPermit, RequestPermit};
 use super::pool::connections::Connections;
+use super::pool::processes::Processes;
 use super::pool::sessions::SessionConnections;
 use super::pool::single_call::call_in_own_session;
 use super::pool::subscriptions::URIS_MAX;
@@ -30,25 +32,29 @@ const RETIRE_CHECK: Duration = Duration::from_millis(100);
 
 /// One upstream.
 pub(super) struct UpstreamProvider {
+    /// Those of the first process, or of the URL.
     connections: Arc<Connections>,
+    processes: Arc<Processes>,
     sessions: Option<Arc<SessionConnections>>,
     prefix: Option<String>,
 }
 
 impl UpstreamProvider {
     /// Starts to probe the upstream; its connections end when it is stopped.
-    pub(super) fn start(connections: Arc<Connections>) -> Arc<UpstreamProvider> {
-        connections.tasks.spawn(supervise(connections.clone()));
+    pub(super) fn start(processes: Processes) -> Arc<UpstreamProvider> {
+        let (connections, processes) = (processes.all[0].clone(), Arc::new(processes));
+        processes.all.iter().for_each(|process| drop(process.tasks.spawn(supervise(process.clone()))));
         let sessions = connections.are_apart.then(|| Arc::new(SessionConnections::new(connections.clone())));
         let prefix = connections.state.options.prefix.clone();
-        Arc::new(UpstreamProvider { connections, sessions, prefix })
+        Arc::new(UpstreamProvider { connections, processes, sessions, prefix })
     }
 
     /// This upstream, with `prefix` for its names. If it is not available, it is tried again at once.
     pub(super) fn kept(&self, prefix: Option<&str>) -> Arc<UpstreamProvider> {
         let (connections, sessions) = (self.connections.clone(), self.sessions.clone());
-        connections.try_again();
-        Arc::new(UpstreamProvider { connections, sessions, prefix: prefix.map(ToOwned::to_owned) })
+        let processes = self.processes.clone();
+        processes.all.iter().for_each(|process| process.try_again());
+        Arc::new(UpstreamProvider { connections, processes, sessions, prefix: prefix.map(ToOwned::to_owned) })
     }
 
     /// Ends its connections when the running requests are over, or have taken as long as one may.
@@ -74,7 +80,8 @@ impl UpstreamProvider {
     pub(super) fn health(&self) -> Upstream {
         let connections = &self.connections;
         let sessions = self.sessions.as_ref().map_or(0, |sessions| sessions.count());
-        connections.state.health(connections.connector.name(), connections.pids(), sessions)
+        let pids = self.processes.all.iter().flat_map(|process| process.pids()).collect();
+        connections.state.health(connections.connector.name(), pids, sessions)
     }
 
     /// All its tools, also the hidden ones.
@@ -128,7 +135,9 @@ impl UpstreamProvider {
             _ => {}
         }
         if let (Some(sessions), None) = (&self.sessions, &caller.session)
-            && (connections.connector.starts_process() || !caller.principal.is_anonymous())
+            && (connections.connector.starts_process()
+                || !caller.principal.is_anonymous()
+                || request.meta.headers_in(self.forwarded_headers()).next().is_some())
         {
             if !catalogs.is_known() {
                 connections.ready(caller.era(), method).await?;
@@ -140,7 +149,24 @@ impl UpstreamProvider {
                 return called.await.map_err(|failure| connections.state.error_of(method, failure));
             }
         }
-        let client = connections.ready(caller.era(), method).await?;
+        self.pass_shared(request, caller, responder, permit).await
+    }
+
+    /// Serves a request on a connection that clients share.
+    async fn pass_shared(
+        &self,
+        request: &Request,
+        caller: &Caller,
+        responder: &Responder,
+        permit: RequestPermit,
+    ) -> Result<RawJson, RpcError> {
+        let (connections, method) = (&self.connections, &request.method);
+        let catalogs = &connections.state.catalogs;
+        let (chosen, client) = self.processes.choose(request, caller).unzip();
+        let mut client = match client.flatten() {
+            Some(client) => client,
+            None => connections.ready(caller.era(), method).await?,
+        };
         connections.state.spend(method)?;
         let is_set = |level| connections.log_level.lock().is_some_and(|set| set <= level);
         let needed = caller.log_level.filter(|level| !catalogs.may_support(Era::Modern) && !is_set(*level));
@@ -148,7 +174,20 @@ impl UpstreamProvider {
             let _ = Box::pin(self.log_at_least(needed)).await;
         }
         let around = (catalogs, &connections.suspended);
-        let response = bridge::call(&client, around, request, caller, responder, permit).await;
+        let mut may_repeat = true;
+        let response = loop {
+            let response = bridge::call(&client, around, request, caller, responder, permit.clone()).await;
+            // The upstream has not looked at the request. But a call that runs as a task takes several.
+            let is_unseen = matches!(response, Err(Failure::SessionForgotten))
+                && !bridge::to_legacy::needs_task(catalogs, request);
+            if !(is_unseen && std::mem::take(&mut may_repeat)) {
+                break response;
+            }
+            client = connections.ready(caller.era(), method).await?;
+        };
+        if let (Some(chosen), Ok(result)) = (chosen, &response) {
+            chosen.responded(result);
+        }
         response.map_err(|failure| connections.state.error_of(method, failure))
     }
 
@@ -207,11 +246,16 @@ impl UpstreamProvider {
         let has_log = catalogs.may_support(Era::Legacy)
             && catalogs.newest(Era::Legacy).capabilities.0.get("logging").is_some();
         let Some(level) = level.filter(|_| has_log) else { return Ok(RawObject::new().to_raw()) };
-        *connections.log_level.lock() = Some(level);
+        self.processes.all.iter().for_each(|process| *process.log_level.lock() = Some(level));
         let client = connections.ready(Era::Legacy, &method).await?;
         connections.state.spend(&method)?;
         let within = Duration::from_millis(connections.state.options.upstream.timeout_ms);
-        let set = client.ask(Era::Legacy, method.clone(), RawObject::one("level", &level), within).await;
+        let set = async |client: Arc<McpClient>| {
+            client.ask(Era::Legacy, method.clone(), RawObject::one("level", &level), within).await
+        };
+        let others =
+            self.processes.all[1..].iter().filter_map(|process| process.availability.now(Era::Legacy));
+        let (set, _) = tokio::join!(set(client), join_all(others.map(&set).collect::<Vec<_>>()));
         set.map_err(|failure| connections.state.error_of(&method, failure))
     }
 }
@@ -231,6 +275,10 @@ impl Provider for UpstreamProvider {
 
     fn hides(&self, kind: ListKind, upstream_name: &str) -> bool {
         self.connections.state.visibility.hides(kind, upstream_name).is_some()
+    }
+
+    fn forwarded_headers(&self) -> &[String] {
+        &self.connections.state.options.upstream.forward_headers
     }
 
     fn is_process(&self) -> bool {

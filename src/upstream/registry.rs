@@ -13,6 +13,7 @@ use tokio_util::task::TaskTracker;
 
 use super::options::UpstreamOptions;
 use super::pool::connections::Connections;
+use super::pool::processes::Processes;
 use super::provider::UpstreamProvider;
 use super::transport::Connector;
 use super::transport::http::HttpConnector;
@@ -63,7 +64,7 @@ pub struct Upstreams {
 /// An upstream of a new configuration, before anything is started.
 enum Next<'a> {
     Same(&'a Arc<UpstreamProvider>),
-    New(Arc<Connections>),
+    New(Processes),
 }
 
 impl Upstreams {
@@ -101,13 +102,13 @@ impl Upstreams {
             Some(same) => Ok(Next::Same(same)),
             None => {
                 let stop = self.stop.child_token();
-                connections(one.clone(), &self.deps, &self.spawner, stop, &self.tasks).map(Next::New)
+                processes(one.clone(), &self.deps, &self.spawner, stop, &self.tasks).map(Next::New)
             }
         };
         let prepared = options.iter().map(prepare).collect::<Result<Vec<_>, _>>()?;
         options.iter().for_each(|one| self.spawner.protect(&one.protected));
         let start = |(one, next): (&UpstreamOptions, Next<'_>)| match next {
-            Next::New(connections) => UpstreamProvider::start(connections),
+            Next::New(processes) => UpstreamProvider::start(processes),
             Next::Same(same) => {
                 same.state().headers.renew();
                 same.kept(one.prefix.as_deref())
@@ -217,24 +218,34 @@ fn difference(running: &[Arc<UpstreamProvider>], options: &[UpstreamOptions]) ->
 ///
 /// # Errors
 /// A file of its options that cannot be used.
-pub(super) fn connections(
+pub(super) fn processes(
     options: UpstreamOptions,
     deps: &UpstreamDeps,
     spawner: &Arc<Spawner>,
     stop: CancellationToken,
     tasks: &TaskTracker,
-) -> Result<Arc<Connections>, UpstreamError> {
+) -> Result<Processes, UpstreamError> {
     let state = Arc::new(UpstreamState::new(options));
     let upstream = &state.options.upstream;
-    let (connector, are_apart): (Box<dyn Connector>, bool) = if upstream.url.is_some() {
-        let connector = HttpConnector::new(state.clone());
-        let error = |reason| UpstreamError::Option(format!("upstream {:?}: {reason}", upstream.name));
-        (Box::new(connector.map_err(error)?), true)
-    } else {
-        let are_apart = upstream.instances == Instances::Session;
-        (Box::new(StdioConnector { state: state.clone(), spawner: spawner.clone() }), are_apart)
+    let one = |_| {
+        let (connector, are_apart): (Box<dyn Connector>, bool) = if upstream.url.is_some() {
+            let connector = HttpConnector::new(state.clone());
+            let error = |reason| UpstreamError::Option(format!("upstream {:?}: {reason}", upstream.name));
+            (Box::new(connector.map_err(error)?), true)
+        } else {
+            let are_apart = upstream.instances == Instances::Session;
+            (Box::new(StdioConnector { state: state.clone(), spawner: spawner.clone() }), are_apart)
+        };
+        Ok(Connections::new(
+            state.clone(),
+            connector,
+            are_apart,
+            deps.states.clone(),
+            stop.clone(),
+            tasks.clone(),
+        ))
     };
-    Ok(Connections::new(state, connector, are_apart, deps.states.clone(), stop, tasks.clone()))
+    (0..upstream.processes).map(one).collect::<Result<_, _>>().map(Processes::new)
 }
 
 impl Drop for Upstreams {

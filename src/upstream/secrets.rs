@@ -11,7 +11,7 @@ use data_encoding::BASE64;
 use parking_lot::RwLock;
 use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, percent_decode_str, utf8_percent_encode};
 
-use super::credentials::{references, resolve};
+use super::credentials::{references, resolve, written_headers};
 use crate::config;
 use crate::mcp::{Message, RawJson, Response};
 
@@ -107,7 +107,7 @@ impl Secrets {
 /// Everything secret that `upstream` gets now.
 fn values(upstream: &config::Upstream) -> Vec<String> {
     let mut all = Vec::new();
-    for value in upstream.headers.values().filter_map(|text| resolve(text).ok()) {
+    for value in written_headers(upstream).values().filter_map(|text| resolve(text).ok()) {
         // "Bearer TOKEN", "Basic BASE64" and "name=COOKIE; name=COOKIE".
         let credentials = value.split_once(' ').map_or("", |(_, credentials)| credentials.trim());
         let basic = BASE64.decode(credentials.as_bytes()).ok().and_then(|pair| String::from_utf8(pair).ok());

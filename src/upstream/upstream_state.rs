@@ -4,7 +4,7 @@
 //! An error names the upstream, the action and the reason; never its command's arguments, environment or
 //! headers.
 
-use std::collections::HashSet;
+use std::collections::{BTreeSet, HashSet};
 use std::pin::{Pin, pin};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64};
@@ -15,7 +15,7 @@ use tokio::sync::{Notify, broadcast};
 use tokio_util::sync::CancellationToken;
 
 use super::catalog::{CatalogStore, Visibility};
-use super::credentials::{OwnHeaders, values};
+use super::credentials::{OwnHeaders, values, written_headers};
 use super::failure::{Failure, HttpRefusal};
 use super::health::{HealthCell, HealthSnapshot, UpstreamCounters};
 use super::options::UpstreamOptions;
@@ -56,6 +56,8 @@ pub(super) struct UpstreamState {
     pub(super) suspected: Notify,
     /// Messages that have arrived on any connection to a URL.
     pub(super) heard: AtomicU64,
+    /// Requests that were sent to a URL. All its sessions share connections, so their ids must differ.
+    pub(super) sent: AtomicU64,
     /// It reports progress on another stream than the response's.
     pub(super) tells_progress_apart: AtomicBool,
     /// Cancelled when its first start is over: its lists were read, or it failed.
@@ -64,6 +66,8 @@ pub(super) struct UpstreamState {
     health_cells: Mutex<Vec<Arc<HealthCell>>>,
     /// Notes that operators have read already.
     notes: Mutex<HashSet<String>>,
+    /// By era and list: what its last reading has left out.
+    list_notes: Mutex<[[Vec<String>; ListKind::ALL.len()]; 2]>,
     /// Names of its resources and tasks for clients.
     names: Mutex<Option<Arc<dyn Names>>>,
 }
@@ -76,7 +80,7 @@ impl UpstreamState {
         UpstreamState {
             catalogs: CatalogStore::default(),
             visibility: Visibility::new(&options.upstream),
-            headers: Arc::new(OwnHeaders::new(options.upstream.headers.clone(), secrets.clone())),
+            headers: Arc::new(OwnHeaders::new(written_headers(&options.upstream), secrets.clone())),
             secrets,
             environment: values(&options.upstream.env),
             counts: UpstreamCounters::of(&options.metrics, &options.upstream.name),
@@ -84,11 +88,13 @@ impl UpstreamState {
             events: broadcast::Sender::new(EVENTS_MAX),
             suspected: Notify::new(),
             heard: AtomicU64::new(0),
+            sent: AtomicU64::new(0),
             tells_progress_apart: AtomicBool::new(false),
             tried: CancellationToken::new(),
             permits,
             health_cells: Mutex::default(),
             notes: Mutex::default(),
+            list_notes: Mutex::default(),
             names: Mutex::default(),
         }
     }
@@ -298,6 +304,26 @@ impl UpstreamState {
         self.warn_once("an upstream breaks the protocol", note);
     }
 
+    /// Keeps the `notes` of a reading of the lists `kinds` for operators, in place of the last ones.
+    pub(super) fn note_lists(&self, era: Era, kinds: &[ListKind], notes: &[(ListKind, String)]) {
+        let of_era = &mut self.list_notes.lock()[era as usize];
+        kinds.iter().for_each(|kind| of_era[*kind as usize].clear());
+        for (kind, note) in notes {
+            of_era[*kind as usize].push(self.secrets.redact(note).into_owned());
+            self.note_once(note);
+        }
+    }
+
+    /// Whether something was left out of a list.
+    pub(super) fn has_list_notes(&self) -> bool {
+        self.list_notes.lock().iter().flatten().any(|notes| !notes.is_empty())
+    }
+
+    fn warnings(&self) -> Vec<String> {
+        let notes: BTreeSet<String> = self.list_notes.lock().iter().flatten().flatten().cloned().collect();
+        self.visibility.warnings().into_iter().chain(notes).collect()
+    }
+
     fn warn_once(&self, message: &str, note: &str) {
         let note = &*self.secrets.redact(note);
         let mut notes = self.notes.lock();
@@ -362,7 +388,7 @@ impl UpstreamState {
         let missing = bridged.map(|(name, _)| ((*name).to_owned(), NOT_BRIDGED.map(str::to_owned).into()));
         Upstream {
             missing: missing.collect(),
-            warnings: self.visibility.warnings(),
+            warnings: self.warnings(),
             limits: self.options.limits.clone(),
             name: self.name().to_owned(),
             transport: transport.to_owned(),

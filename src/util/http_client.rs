@@ -9,13 +9,16 @@ use bytes::Bytes;
 use http_body_util::{BodyExt as _, Limited};
 use reqwest::redirect::Policy;
 
+/// The header `User-Agent` of all requests of the node.
+pub const USER_AGENT: &str = concat!("erlmcp-node/", env!("CARGO_PKG_VERSION"));
+
 /// A client that trusts what `tls` trusts, follows no redirect, and uses no proxy of the environment.
 pub fn builder(tls: rustls::ClientConfig) -> reqwest::ClientBuilder {
     reqwest::Client::builder()
         .tls_backend_preconfigured(tls)
         .redirect(Policy::none())
         .no_proxy()
-        .user_agent(concat!("erlmcp/", env!("CARGO_PKG_VERSION")))
+        .user_agent(USER_AGENT)
 }
 
 /// `response` with its whole body.

@@ -115,9 +115,9 @@ class Wire:
 class Client:
     """What all transports share. Each has `pieces`, which frames a message, and `receive`, which waits for the next one."""
 
-    def __init__(self, port, version, address, timeout, key=None, endpoint=None):
+    def __init__(self, port, version, address, timeout, key=None, endpoint=None, headers=None):
         self.key, self.endpoint, self.root = key, endpoint, f"/mcp/{endpoint}" if endpoint else "/mcp"
-        self.credential = {"Authorization": f"Bearer {key}"} if key else {}
+        self.headers = ({"Authorization": f"Bearer {key}"} if key else {}) | (headers or {})
         self.port, self.version, self.address, self.timeout = port, version, address, timeout
         self.is_modern, self.ids, self.wires = version == MODERN, itertools.count(1), []
         self.open()
@@ -248,7 +248,7 @@ class WebSocket(Client):
     def open(self):
         self.output = self.connect()
         fields = {"Connection": "Upgrade", "Upgrade": "websocket", "Sec-WebSocket-Version": 13, "Sec-WebSocket-Key": "dGhlIHNhbXBsZSBub25jZQ=="}
-        self.output.write(head("GET", f"{self.root}/ws", fields | self.credential))
+        self.output.write(head("GET", f"{self.root}/ws", fields | self.headers))
         if (status := self.output.response()[0]) != 101:
             raise Ended(status)
 
@@ -299,7 +299,7 @@ class Posting(Client):
 class Sse(Posting):
     def open(self):
         self.output = self.connect()
-        self.output.write(head("GET", f"{self.root}/sse", {"Accept": "text/event-stream", **self.credential}))
+        self.output.write(head("GET", f"{self.root}/sse", {"Accept": "text/event-stream", **self.headers}))
         status, fields = self.output.response()
         if status != 200:
             raise Ended(status)
@@ -308,7 +308,7 @@ class Sse(Posting):
 
     def pieces(self, message, size=None):
         self.posting = self.free_wire()
-        return self.posting, post(self.path, message, self.credential, size)
+        return self.posting, post(self.path, message, self.headers, size)
 
     def sent(self):
         self.accepted(self.posting)
@@ -326,7 +326,7 @@ class Http(Posting):
         self.session, self.flying = {}, {}
 
     def fields(self, message):
-        fields = {"MCP-Protocol-Version": self.version, **self.session, **self.credential}
+        fields = {"MCP-Protocol-Version": self.version, **self.session, **self.headers}
         if self.is_modern and isinstance(message, dict):
             name = next(filter(None, map(message.get("params", {}).get, ("name", "uri", "taskId"))), None)
             fields |= {"Mcp-Method": message["method"]} | ({"Mcp-Name": name} if name else {})
@@ -378,7 +378,7 @@ WAYS = [f"{transport}-{era}" for era in ("legacy", "modern") for transport in TR
 LEGACY_WAYS, MODERN_WAYS = WAYS[:4], WAYS[4:]
 
 
-def connect(way, port, address="127.0.0.1", legacy=LEGACY, timeout=TIMEOUT, key=None, endpoint=None):
+def connect(way, port, address="127.0.0.1", legacy=LEGACY, timeout=TIMEOUT, key=None, endpoint=None, headers=None):
     """A client without a session yet; see `begin`."""
     transport, era = way.split("-")
-    return TRANSPORTS[transport](port, MODERN if era == "modern" else legacy, address, timeout, key, endpoint)
+    return TRANSPORTS[transport](port, MODERN if era == "modern" else legacy, address, timeout, key, endpoint, headers)

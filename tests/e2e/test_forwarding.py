@@ -164,8 +164,8 @@ def test_calls_at_a_stopped_home_get_an_error_and_the_sessions_go_on(cluster, se
                 assert status == 200 and last["id"] == call["id"] and last["error"]["data"]["mayHaveRun"] is True, (status, last)
             # It raises unless the stream ends with its last chunk.
             list(stream)
-        (link,) = cluster.status(ENTRY)["links"]
-        assert link["node"] == HOME and link["failed"] > CALLS and link["problem"], link
+        (link,) = (link for link in cluster.status(ENTRY)["links"] if link["node"] == HOME)
+        assert link["failed"] > CALLS and link["problem"], link
         assert "result" in clients[1].ask(clients[1].call("busy__echo")), "another node has taken over"
         posted = beside_sse.call("busy__echo")
         assert request(f"{cluster.url(ENTRY)}{beside_sse.path}", posted, {"Content-Type": "application/json"})[0] == 200

@@ -223,7 +223,7 @@ def test_nobody_else_gets_at_a_session_a_task_or_a_suspended_call(cluster, clien
         assert request(f"{cluster.url(node)}{stolen.root}", headers={"Accept": "text/event-stream", **stolen.fields(None)}, method=method)[0] == 404
     assert "result" in owner.ask(owner.request("ping", {}))
     query = client_of("sse-legacy", cluster.ann).path.partition("?")[2]
-    assert request(f"{cluster.url(node)}{stolen.root}/messages?{query}", owner.request("ping", {}), {"Content-Type": "application/json", **stolen.credential})[0] == 404
+    assert request(f"{cluster.url(node)}{stolen.root}/messages?{query}", owner.request("ping", {}), {"Content-Type": "application/json", **stolen.headers})[0] == 404
 
     def of_task(client, method, params):
         message = client.request(method, params)

@@ -94,6 +94,24 @@ async fn large_calls_of_one_client_are_refused_at_its_share_and_no_other_call_is
 }
 
 #[tokio::test]
+async fn large_headers_count_for_their_client_while_their_request_waits() {
+    let server = Server::with(|config| config.http.sse_after_ms = 60_000).await;
+    let (session, padding) = (server.session().await, "x".repeat(60_000));
+    let headers = [("mcp-session-id", &*session), ("x-padding", &padding)];
+    let call =
+        |id| json!({ "jsonrpc": "2.0", "id": id, "method": "tools/call", "params": { "name": "wait" } });
+    let mut waiting = Vec::new();
+    for id in 1..=4 {
+        waiting.push(server.wire().await);
+        waiting[id - 1].send_post(&headers, &call(id).to_string()).await;
+        server.fake.until_running(id).await;
+    }
+    assert!(server.edge.pipeline().memory().requests.used() > 4 * padding.len());
+    server.fake.gate.add_permits(4);
+    nothing_is_charged(&server).await;
+}
+
+#[tokio::test]
 async fn the_responses_of_a_batch_are_limited_together() {
     for transport in [Transport::Http, Transport::Tcp] {
         let server = Server::with(|config| config.http.responses_bytes_max = 3 * MB).await;

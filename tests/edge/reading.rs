@@ -164,3 +164,28 @@ async fn a_response_reaches_its_call_although_its_new_connection_is_refused_or_b
         );
     }
 }
+
+#[tokio::test]
+async fn a_flood_of_input_that_is_no_message_is_read_slowly() {
+    let server = Server::with(|_| {}).await;
+    let upgrade = "GET /mcp/ws HTTP/1.1\r\nhost: localhost\r\nupgrade: websocket\r\nconnection: upgrade\r\n\
+        sec-websocket-version: 13\r\nsec-websocket-key: dGhlIHNhbXBsZSBub25jZQ==\r\n\r\n";
+    let flood = async |(address, start, filler): (_, &[u8], &[u8])| {
+        let mut wire = crate::wire::Wire::connect(address).await;
+        if address == server.address {
+            wire.send(upgrade).await;
+            wire.head().await;
+        }
+        // More than the buffers of the sockets hold.
+        let bytes = [start, &filler.repeat((24 << 20) / filler.len())].concat();
+        let sent = tokio::time::timeout(std::time::Duration::from_secs(3), wire.try_send(&bytes)).await;
+        assert!(sent.is_err(), "{filler:?}");
+    };
+    let floods: [(_, &[u8], &[u8]); 4] = [
+        (server.tcp, b"", b"\n"),
+        (server.tcp, b"", b" "),
+        (server.address, b"", b"\x8a\x80\0\0\0\0"),
+        (server.address, b"\x01\x81\0\0\0\0a", b"\x00\x80\0\0\0\0"),
+    ];
+    futures_util::future::join_all(floods.map(flood)).await;
+}

@@ -95,7 +95,7 @@ def survey(request, answers):
 
 TOOLS = ["echo", "progress", "fail", "ask", "ask_url", "survey", "ask_page", "hang", "lines", "hello", "env", "die", "pids", "grow",
          "announce", "touch", "log", "unknown_id", "twice", "garbage", "oversize", "flood", "oversize_answer",
-         "orphan_progress", "orphans", "stderr", "deep", "late"]
+         "orphan_progress", "orphans", "stderr", "malformed", "late"]
 
 if options.tasks:
     TOOLS.append("work")
@@ -225,8 +225,8 @@ def tool(request, line):
         answer(request, text("after"))
     elif name == "oversize_answer":
         write('{"jsonrpc":"2.0","id":%s,"result":{"x":"%s"}}' % (request["id"], "x" * (17 * 1024 * 1024)))
-    elif name == "deep":
-        write('{"jsonrpc":"2.0","id":%s,"result":{"x":%s1%s}}' % (request["id"], "[" * 100, "]" * 100))
+    elif name == "malformed":
+        write('{"jsonrpc":"2.0","id":%s,"result":{"x":[1}}' % request["id"])
     elif name == "flood":
         line = json.dumps({"jsonrpc": "2.0", "method": "notifications/message",
                            "params": {"level": "info", "data": "y" * 1000}})

@@ -222,6 +222,10 @@ impl Run {
                 // The client has sent its request again.
                 reader.into_iter().for_each(|at| self.calls[at].age = 0);
             }
+            if what == "question" && !is_modern {
+                // It may be that of any call of the session.
+                self.calls.iter_mut().filter(|call| call.person == person).for_each(|call| call.silent = 0);
+            }
             self.people[person].hears(&tag).await;
             self.due[person].insert(tag.clone());
             self.tally.told += 1;

@@ -30,8 +30,8 @@ async fn a_response_that_cannot_be_read_is_an_error_at_once_not_a_timeout() {
     let client = Client::legacy();
     let reply = client.call(&provider, "oversize_answer", "{}").await;
     assert!(reply.error().message.contains("longer than 16777216 bytes"), "{reply:?}");
-    let reply = client.call(&provider, "deep", "{}").await;
-    assert!(reply.error().message.contains("nested deeper"), "{reply:?}");
+    let reply = client.call(&provider, "malformed", "{}").await;
+    assert!(reply.error().message.contains("cannot read its response"), "{reply:?}");
     upstreams.stop().await;
 }
 

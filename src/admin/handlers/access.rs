@@ -146,12 +146,12 @@ pub(crate) async fn explain(
         let listed =
             names.iter().zip(entries).find(|(exposed, _)| **exposed == name).map(|(_, entry)| *entry);
         // Resources need not be listed.
-        let unlisted = || {
-            let (upstream, name) = name.split_once(ListKind::Resources.separator())?;
-            let has_it = entries.iter().any(|entry| entry.upstream == upstream);
-            has_it.then_some(Usable { kind: ListKind::Resources, upstream, name, is_read_only: false })
-        };
-        listed.or_else(unlisted).map(|entry| rights.decide(entry))
+        let kind = ListKind::Resources;
+        let own =
+            entries.iter().find_map(|entry| Some((entry.upstream, kind.unprefixed(entry.upstream, &name)?)));
+        let unlisted =
+            own.as_ref().map(|(upstream, name)| Usable { kind, upstream, name, is_read_only: false });
+        listed.or(unlisted).map(|entry| rights.decide(entry))
     });
     match decided {
         Some(decision) => Ok(Json(Explanation { allowed: decision.shows(), reason: decision.to_string() })),

@@ -18,12 +18,12 @@ pub(super) use suspended::SuspendedCalls;
 
 /// A copy of `request` for the other era, with these `params`.
 fn with_params(request: &Request, params: RawObject) -> Request {
-    let (progress_token, span) = (request.meta.progress_token.clone(), request.meta.span.clone());
+    let Meta { progress_token, traceparent, span, charge, headers, .. } = request.meta.clone();
     Request {
         id: request.id.clone(),
         method: request.method.clone(),
         params,
-        meta: Meta { progress_token, span, charge: request.meta.charge.clone(), ..Meta::default() },
+        meta: Meta { progress_token, traceparent, span, charge, headers, ..Meta::default() },
     }
 }
 

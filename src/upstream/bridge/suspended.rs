@@ -21,7 +21,7 @@ use tokio_util::task::task_tracker::TaskTrackerToken;
 use crate::auth::Principal;
 use crate::mcp::{
     Caller, INPUT_REQUIRED, Id, JsonDigest, Message, Method, Outbound, Outbox, RawJson, RawObject, Request,
-    RequestStates, Responder, Response, ServerRequests, is_notification, parse, raw,
+    RequestStates, Responder, Response, ServerRequests, is_notification, parse_from_upstream, raw,
 };
 use crate::memory::{Charge, Eviction};
 use crate::upstream::client::unanswered;
@@ -293,7 +293,7 @@ impl SuspendedCall {
     /// Passes a message on to the client. Returns whether it is an input request, which is kept.
     async fn take(&mut self, message: Outbound, responder: &Responder) -> Result<bool, Failure> {
         let Outbound::Message(message) = message else { return Ok(false) };
-        match parse(message) {
+        match parse_from_upstream(message) {
             Ok(Message::Request(mut input_request)) => {
                 // Only the older era has it.
                 input_request.params.remove("elicitationId");

@@ -6,13 +6,15 @@
 use bytes::Bytes;
 use erlmcp_peer::random;
 use http::StatusCode;
+use ring::digest::{SHA256, digest};
 use serde_json::json;
+use smol_str::SmolStr;
 use tokio_util::sync::CancellationToken;
 
 use super::with_params;
 use crate::mcp::{
-    Caller, Era, INPUT_REQUIRED, LEGACY_LATEST, LogLevel, META_PREFIX, Method, RawJson, RawObject, Request,
-    RpcError, SessionPort, code, raw,
+    APPS_EXTENSION, Caller, Era, INPUT_REQUIRED, LEGACY_LATEST, LogLevel, META_PREFIX, Method, RawJson,
+    RawObject, Request, RpcError, SessionPort, code, raw,
 };
 use crate::upstream::catalog::CatalogStore;
 use crate::upstream::failure::Failure;
@@ -78,12 +80,16 @@ pub(super) fn outcome(
 fn pages(error: &RpcError) -> Option<RawJson> {
     let data = error.data.as_ref()?.to_object().ok()?;
     let pages: Vec<RawObject> = data.read("elicitations").ok()??;
-    let server_requests = pages.into_iter().enumerate().map(|(number, mut params)| {
+    let mut server_requests = RawObject::new();
+    for (number, mut params) in pages.into_iter().enumerate() {
         params.remove("elicitationId");
-        (format!("page{number}"), json!({ "method": Method::CreateElicitation.as_str(), "params": params }))
-    });
-    let server_requests: serde_json::Map<String, serde_json::Value> = server_requests.collect();
-    Some(raw(&json!({ "resultType": INPUT_REQUIRED, "inputRequests": server_requests })))
+        let mut server_request = RawObject::one("method", Method::CreateElicitation.as_str());
+        server_request.set("params", params.to_raw());
+        server_requests.set(&format!("page{number}"), server_request.to_raw());
+    }
+    let mut result = RawObject::one("resultType", INPUT_REQUIRED);
+    result.set("inputRequests", server_requests.to_raw());
+    Some(result.to_raw())
 }
 
 fn translated(request: &Request, error: RpcError) -> RpcError {
@@ -115,11 +121,14 @@ impl BridgedSession {
     }
 
     /// The one for all requests of the principal of `caller` that declare the same as it does, because the
-    /// upstream is told that only once. It lasts until it is evicted.
-    pub(crate) fn of_principal(caller: &Caller) -> BridgedSession {
+    /// upstream is told that only once, and that have the same `forwarded` headers. It lasts until it is evicted.
+    pub(crate) fn of_principal(caller: &Caller, forwarded: &[&(SmolStr, SmolStr)]) -> BridgedSession {
         let asked = ["elicitation", "sampling", "roots"].map(|name| caller.capabilities.has(name));
         let modes = ["form", "url"].map(|mode| caller.capabilities.has_under("elicitation", mode));
-        let key = format!("{} {asked:?} {modes:?} {:?}", caller.principal.as_owner(), caller.log_level);
+        let apps = caller.capabilities.has_under("extensions", APPS_EXTENSION);
+        let headers = digest(&SHA256, raw(forwarded).get().as_bytes());
+        let (owner, level) = (caller.principal.as_owner(), caller.log_level);
+        let key = format!("{owner} {asked:?} {modes:?} {apps} {level:?} {headers:?}");
         BridgedSession { key, log_level: caller.log_level, ended: CancellationToken::new() }
     }
 }

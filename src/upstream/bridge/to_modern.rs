@@ -2,7 +2,7 @@
 //!
 //! Each request there carries what a session holds.
 
-use crate::mcp::{Caller, LogLevel, MODERN_LATEST, Method, RawJson, Request, RpcError, code, raw};
+use crate::mcp::{Caller, LogLevel, MODERN_LATEST, Method, RawJson, Request, RpcError, code, older, raw};
 use crate::upstream::client::handshake::ClientMeta;
 use crate::upstream::failure::Failure;
 
@@ -29,7 +29,7 @@ pub(super) fn request(request: &Request, caller: &Caller) -> Request {
     params.remove("task");
     let held = raw(&ClientMeta {
         version: MODERN_LATEST.as_str(),
-        capabilities: caller.capabilities.for_input_requests(),
+        capabilities: caller.capabilities.across_eras(),
         log_level: Some(log_level(caller)),
         info: caller.client_info.as_ref(),
     });
@@ -50,8 +50,9 @@ pub(super) fn request(request: &Request, caller: &Caller) -> Request {
 pub(super) fn result(result: RawJson) -> RawJson {
     let Ok(mut members) = result.to_object() else { return result };
     MODERN_MEMBERS.iter().for_each(|member| drop(members.remove(member)));
-    // Legacy clients take only an object here; the text beside it says the same.
+    // Legacy clients take only an object here.
     if members.get("structuredContent").is_some_and(|content| !content.get().starts_with('{')) {
+        older::say_as_text(&mut members);
         members.remove("structuredContent");
     }
     members.to_raw()

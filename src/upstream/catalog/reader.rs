@@ -38,7 +38,7 @@ pub(in crate::upstream) struct ListReading {
     /// Lists that were not, and why.
     pub(in crate::upstream) failed: Vec<(ListKind, Failure)>,
     /// Entries that no client would take, and lists that were not declared: a line for operators each.
-    pub(in crate::upstream) notes: Vec<String>,
+    pub(in crate::upstream) notes: Vec<(ListKind, String)>,
 }
 
 impl ListReading {
@@ -83,11 +83,12 @@ pub(in crate::upstream) async fn collect(
         open.retain(|other| *other != kind);
         match read {
             Ok((items, notes)) => {
-                reading.notes.extend(notes);
+                reading.notes.extend(notes.into_iter().map(|note| (kind, note)));
                 if !is_declared && !items.is_empty() {
-                    reading
-                        .notes
-                        .push("it offers tools but does not declare the capability \"tools\"".to_owned());
+                    reading.notes.push((
+                        kind,
+                        "it offers tools but does not declare the capability \"tools\"".to_owned(),
+                    ));
                 }
                 reading.read.push((kind, items));
             }
@@ -110,20 +111,30 @@ async fn collect_one(ask: &SendRequest<'_>, kind: ListKind) -> Result<(Vec<Item>
     let (method, mut notes) = (kind.method(), Vec::new());
     let (mut items, mut keys, mut cursors) = (Vec::new(), HashSet::new(), HashSet::new());
     let (mut params, mut bytes) = (RawObject::new(), 0);
-    for _ in 0..PAGES_MAX {
-        let result = match ask(method.clone(), params).await {
-            Ok(result) => result,
+    let invalid = |error: serde_json::Error| Failure::invalid(format!("{method}: {error}"));
+    for number in 1..=PAGES_MAX {
+        let read = ask(method.clone(), params).await.and_then(|result| {
+            let page = result.to_object().map_err(invalid)?;
+            let entries: Vec<RawJson> = page.read(kind.member()).map_err(invalid)?.unwrap_or_default();
+            Ok((result, page, entries))
+        });
+        let (result, page, entries) = match read {
+            Ok(read) => read,
             // Resources are often offered without templates.
             Err(Failure::Refused(error))
                 if error.code == code::METHOD_NOT_FOUND && kind == ListKind::Templates =>
             {
                 break;
             }
+            Err(failure) if number > 1 && !failure.meaning().is_end => {
+                notes.push(format!(
+                    "{method} may be incomplete, because its page {number} fails: {failure}; it is read again \
+                     every minute"
+                ));
+                break;
+            }
             Err(failure) => return Err(failure),
         };
-        let invalid = |error: serde_json::Error| Failure::invalid(format!("{method}: {error}"));
-        let page = result.to_object().map_err(invalid)?;
-        let entries: Vec<RawJson> = page.read(kind.member()).map_err(invalid)?.unwrap_or_default();
         for entry in &entries {
             match Item::check(kind, entry) {
                 Ok(item) if items.len() < ITEMS_MAX && keys.insert(item.key.clone()) => items.push(item),
@@ -134,12 +145,13 @@ async fn collect_one(ask: &SendRequest<'_>, kind: ListKind) -> Result<(Vec<Item>
         }
         let Some(cursor) = page.get("nextCursor").filter(|cursor| cursor.get() != "null") else { break };
         bytes += result.get().len();
-        if items.len() >= ITEMS_MAX || bytes >= LIST_BYTES_MAX || !cursors.insert(cursor.get().to_owned()) {
-            tracing::warn!(
-                list = method.as_str(),
-                entries = items.len(),
-                "an upstream's list is too long; the rest is ignored"
-            );
+        let is_long = items.len() >= ITEMS_MAX || bytes >= LIST_BYTES_MAX || number == PAGES_MAX;
+        if is_long || !cursors.insert(cursor.get().to_owned()) {
+            let reason = if is_long { "it is too long" } else { "it repeats a cursor" };
+            notes.push(format!(
+                "{method} is cut after {} entries on {number} pages, because {reason}",
+                items.len()
+            ));
             break;
         }
         params = RawObject::new();
@@ -184,7 +196,7 @@ mod tests {
         let mut lists = Lists::default();
         let mut read = pages.collect(capabilities).await.unwrap();
         read.put_into(&mut lists);
-        (lists, read.notes)
+        (lists, read.notes.into_iter().map(|(_, note)| note).collect())
     }
 
     #[tokio::test]

@@ -10,7 +10,7 @@ use http::StatusCode;
 
 use super::forwarder::{APPLYING, Forwarder, Inbound};
 use super::inbox::{Inbox, inbox};
-use super::numbers::{batch, number, retokened, with_trace};
+use super::numbers::{batch, number, retokened, with_trace, with_trace_of_headers};
 use super::pending_request::{PendingRequest, Stage};
 use super::request_table::{Outcome, RequestOwner};
 use super::{McpClient, error_of, handshake};
@@ -58,21 +58,29 @@ impl McpClient {
             });
         }
         self.note_outcome(&outcome);
+        if let Err(failure) = &outcome {
+            Box::pin(self.check_session(caller.era(), failure)).await;
+        }
         outcome
     }
 
     /// A copy of a traced request with the span of this call, and with its index in the trace for the
     /// upstream.
     fn traced(&self, request: &Request) -> Option<Box<Request>> {
-        let span = request.meta.span.as_ref()?.begin_call(request.span_name())?;
+        let is_process = self.state.options.upstream.command.is_some();
+        let params = is_process.then(|| with_trace_of_headers(request)).flatten();
+        let copy = params.map(|params| Box::new(Request { params, ..request.clone() }));
+        let Some(span) = request.meta.span.as_ref().and_then(|span| span.begin_call(request.span_name()))
+        else {
+            return copy;
+        };
         span.set("mcp.method.name", request.method.as_str().to_owned());
         span.set("erlmcp.upstream", self.state.name().to_owned());
-        let is_process = self.state.options.upstream.command.is_some();
         span.set("network.transport", if is_process { "pipe" } else { "tcp" });
-        let mut traced = request.clone();
-        traced.params = with_trace(&request.params, span.headers());
+        let mut traced = copy.unwrap_or_else(|| Box::new(request.clone()));
+        traced.params = with_trace(&traced.params, span.headers());
         traced.meta.span = Some(span);
-        Some(Box::new(traced))
+        Some(traced)
     }
 
     async fn carry(
@@ -93,6 +101,9 @@ impl McpClient {
         let message = encoded(pending.id, request);
         let mut replies = self.send_introduced(message, request, era);
         let mut forwarder = Forwarder::new(request, caller, responder, self);
+        if self.requests().turns.has_open() {
+            self.requests().turns.inputs_of(&owner).into_iter().for_each(|input| forwarder.wait_for(input));
+        }
         let outcome = loop {
             let (is_asked, shared) =
                 (responder.awaits_input(), forwarder.awaits_input() || responder.awaits_input());
@@ -187,7 +198,11 @@ impl McpClient {
         within: Duration,
     ) -> Result<RawJson, Failure> {
         let asked = self.ask_on(era, method, params, false);
-        tokio::time::timeout(within, asked).await.unwrap_or(Err(Failure::Late(within)))
+        let outcome = tokio::time::timeout(within, asked).await.unwrap_or(Err(Failure::Late(within)));
+        if let Err(failure) = &outcome {
+            self.check_session(era, failure).await;
+        }
+        outcome
     }
 
     /// Holds a `subscriptions/listen` open until the upstream ends it; true if it refuses to have one.

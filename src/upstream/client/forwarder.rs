@@ -16,7 +16,7 @@ use futures_util::StreamExt;
 use futures_util::future::OptionFuture;
 use futures_util::stream::FuturesUnordered;
 use serde_json::json;
-use tokio_util::sync::{CancellationToken, DropGuard};
+use tokio_util::sync::CancellationToken;
 use tokio_util::task::task_tracker::TaskTrackerToken;
 
 use crate::mcp::{
@@ -26,8 +26,9 @@ use crate::mcp::{
 use crate::upstream::failure::Failure;
 
 use super::call::charged;
-use super::input_turns::Turn;
+use super::input_turns::HeldTurn;
 use super::request_table::RequestOwner;
+use super::shared_input::SharedInput;
 use super::{McpClient, progress_tokens};
 
 /// Most open server requests of one request to its client.
@@ -38,7 +39,6 @@ pub(super) const APPLYING: Duration = Duration::from_millis(50);
 type Task<'a> = Pin<Box<dyn Future<Output = Id> + Send + 'a>>;
 
 /// Message of an upstream for a running request, before its result.
-#[derive(Debug)]
 pub(super) enum Inbound {
     /// A notification; the progress token in it is the client's.
     Notification {
@@ -51,6 +51,8 @@ pub(super) enum Inbound {
     Request(Box<Request>, TaskTrackerToken),
     /// The upstream has cancelled its server request.
     RequestCancelled(Id),
+    /// Another call of the session has passed this input request on.
+    Asked(Arc<SharedInput>),
 }
 
 impl Inbound {
@@ -64,7 +66,7 @@ impl Inbound {
                 let params = request.params.detached();
                 Inbound::Request(Box::new(Request { params, meta: Meta::default(), ..*request }), open)
             }
-            Inbound::RequestCancelled(_) => self,
+            Inbound::RequestCancelled(_) | Inbound::Asked(_) => self,
         }
     }
 
@@ -73,7 +75,7 @@ impl Inbound {
         let params = match self {
             Inbound::Notification { params, .. } => params,
             Inbound::Request(request, _) => &request.params,
-            Inbound::RequestCancelled(_) => return 0,
+            Inbound::RequestCancelled(_) | Inbound::Asked(_) => return 0,
         };
         params.iter().map(|(key, value)| key.len() + value.get().len()).sum()
     }
@@ -89,7 +91,7 @@ pub(super) struct Forwarder<'a> {
     tasks: Option<FuturesUnordered<Task<'a>>>,
     open: HashMap<Id, (Method, CancellationToken)>,
     /// Made with the first server request of a shared process.
-    turn: Option<(Arc<Turn>, DropGuard)>,
+    turn: Option<Arc<HeldTurn>>,
 }
 
 impl<'a> Forwarder<'a> {
@@ -144,10 +146,14 @@ impl<'a> Forwarder<'a> {
                     Err(Failure::Refused(error))
                 }
                 None => {
-                    self.ask(*server_request, open);
+                    Box::pin(self.ask(*server_request, open)).await;
                     Ok(())
                 }
             },
+            Inbound::Asked(input) => {
+                self.wait_for(input);
+                Ok(())
+            }
             Inbound::RequestCancelled(id) => {
                 if let Some((_, cancelled)) = self.open.get(&id) {
                     cancelled.cancel();
@@ -157,7 +163,32 @@ impl<'a> Forwarder<'a> {
         }
     }
 
-    fn ask(&mut self, request: Request, open: TaskTrackerToken) {
+    /// Keeps `input` open, and stops the time of this call until its end.
+    pub(super) fn wait_for(&mut self, input: Arc<SharedInput>) {
+        if self.open.get(&input.id).is_some_and(|(_, ended)| !ended.is_cancelled())
+            || input.ended.is_cancelled()
+        {
+            return;
+        }
+        self.open.insert(input.id.clone(), (input.method.clone(), input.ended.clone()));
+        let waiting = self.responder.await_input();
+        self.tasks.get_or_insert_default().push(Box::pin(async move {
+            let _waiting = waiting;
+            input.ended.cancelled().await;
+            input.id.clone()
+        }));
+    }
+
+    /// Sends `error` to the upstream as the response to its server request `id`.
+    fn refuse(&mut self, id: Id, error: &RpcError) {
+        let (message, client) = (encode_error(&id, error), self.client);
+        self.tasks.get_or_insert_default().push(Box::pin(async move {
+            let _ = client.transport.send(message).await;
+            id
+        }));
+    }
+
+    async fn ask(&mut self, request: Request, open: TaskTrackerToken) {
         let (id, responder, client) = (request.id.clone(), self.responder, self.client);
         let refused = match check_server_request(self.caller, responder.accepts_requests(), &request) {
             Ok(()) if self.open.len() >= SERVER_REQUESTS_OPEN_MAX || self.open.contains_key(&id) => {
@@ -170,21 +201,24 @@ impl<'a> Forwarder<'a> {
             Err(failure) => Some(failure),
         };
         if let Some(failure) = refused {
-            let message = encode_error(&id, &failure);
-            self.tasks.get_or_insert_default().push(Box::pin(async move {
-                let _ = client.transport.send(message).await;
-                id
-            }));
-            return;
+            return self.refuse(id, &failure);
         }
-        let cancelled = CancellationToken::new();
-        self.open.insert(id.clone(), (request.method.clone(), cancelled.clone()));
         let (method, params) = client.server_request(self.caller, request);
         // Where the connection belongs to the client's session, the server request outlives the call.
         let (is_own, charge) = (client.sink.caller().is_some(), self.request.meta.charge.as_deref());
         let begin = || client.requests().turns.begin(self.request, RequestOwner::of(self.caller));
-        let turn =
-            (!is_own && client.has_one_stream()).then(|| self.turn.get_or_insert_with(begin).0.over.clone());
+        let turn = (!is_own && client.has_one_stream()).then(|| self.turn.get_or_insert_with(begin).clone());
+        if let (Some(turn), Some(session)) = (&turn, self.caller.session.clone()) {
+            return match responder.put(&method, params.as_ref()).await {
+                Ok(asked) => {
+                    let charge = self.request.meta.charge.clone();
+                    self.wait_for(client.share_input((id, method), (session, asked), turn.clone(), charge));
+                }
+                Err(error) => self.refuse(id, &RpcError::internal(error.to_string())),
+            };
+        }
+        let (turn, cancelled) = (turn.map(|turn| turn.0.over.clone()), CancellationToken::new());
+        self.open.insert(id.clone(), (method.clone(), cancelled.clone()));
         self.tasks.get_or_insert_default().push(Box::pin(async move {
             let _open = open;
             let response = if is_own {
@@ -212,8 +246,8 @@ impl<'a> Forwarder<'a> {
 impl Drop for Forwarder<'_> {
     /// A shared process gets a response to what it has asked, so that it ends the call.
     fn drop(&mut self) {
-        let open =
-            self.open.iter().filter(|(_, (_, cancelled))| self.turn.is_some() && !cancelled.is_cancelled());
+        let is_only_call = self.turn.is_some() && self.caller.session.is_none();
+        let open = self.open.iter().filter(|(_, (_, cancelled))| is_only_call && !cancelled.is_cancelled());
         for (id, (method, _)) in open {
             self.client
                 .transport
@@ -231,7 +265,7 @@ impl McpClient {
     }
 
     /// The response to an input request that has to give way to another client.
-    fn give_way(&self, method: &Method) -> Result<RawJson, ServerRequestError> {
+    pub(super) fn give_way(&self, method: &Method) -> Result<RawJson, ServerRequestError> {
         tracing::info!(
             upstream = self.state.name(),
             "cancelled an input request that kept other clients from being asked (gateway.shared_input_ms)"
@@ -268,7 +302,7 @@ pub(in crate::upstream) fn unanswered(method: &Method) -> Result<RawJson, RawJso
     }
 }
 
-fn encode_response(id: &Id, response: &Result<RawJson, ServerRequestError>) -> Bytes {
+pub(super) fn encode_response(id: &Id, response: &Result<RawJson, ServerRequestError>) -> Bytes {
     match response {
         Ok(result) => encode_result(id, result),
         Err(ServerRequestError::Refused(error)) => {

@@ -9,18 +9,18 @@ use erlmcp_peer::random;
 use serde::Serialize;
 
 use crate::mcp::{
-    Caller, Era, Id, LEGACY_LATEST, ListKind, LogLevel, MODERN_LATEST, Meta, Method, RawJson, RawObject,
-    Request, Version, encode_notification, raw,
+    APPS_EXTENSION, Caller, Era, Id, LEGACY_LATEST, ListKind, LogLevel, MODERN_LATEST, Meta, Method, RawJson,
+    RawObject, Request, Version, encode_notification, raw,
 };
 
 use crate::upstream::catalog::ServerDescription;
 use crate::upstream::failure::Failure;
 
+use super::pending_request::IDS;
 use super::{McpClient, RequestTable};
 
-/// Request ids in a continued session begin at a random number between this and twice this. So they differ from
-/// those of the last node, whose calls may still run, and fit into 32 bits.
-const RESUMED_IDS: u64 = 1 << 29;
+/// The last revision in which a server offers completions without declaring them.
+const UNDECLARED_COMPLETIONS: &str = "2024-11-05";
 
 impl McpClient {
     /// `server/discover`: the features of the upstream in the modern era.
@@ -65,15 +65,15 @@ impl McpClient {
     /// # Errors
     /// The upstream does not respond.
     pub(in crate::upstream) async fn resume(self: &Arc<Self>, within: Duration) -> Result<bool, Failure> {
-        let last_id = u64::from(u32::from_be_bytes(random::bytes())) % RESUMED_IDS + RESUMED_IDS;
-        self.own_requests.continue_after(last_id);
+        // The ids differ from those of the last node, whose calls may still run.
+        self.least_id.store(IDS + u64::from(u32::from_be_bytes(random::bytes())) % IDS, Ordering::Relaxed);
         match self.ask(Era::Legacy, Method::Ping, RawObject::new(), within).await {
+            _ if self.closed.is_cancelled() => Ok(false),
             Ok(_) | Err(Failure::Refused(_)) => {
                 self.transport.on_initialized();
                 self.is_legacy.store(true, Ordering::Relaxed);
                 Ok(true)
             }
-            Err(Failure::SessionForgotten) => Ok(false),
             Err(failure) if failure.meaning().is_outage => Err(failure),
             Err(_) => Ok(false),
         }
@@ -85,11 +85,18 @@ fn client_info() -> RawJson {
     raw(&serde_json::json!({ "name": "erlmcp-node", "version": env!("CARGO_PKG_VERSION") }))
 }
 
+/// The capabilities of the node in both eras. Servers list their MCP Apps only for a client that can show them;
+/// other clients of the node ignore them.
+fn own_capabilities() -> RawObject {
+    let apps = serde_json::json!({ APPS_EXTENSION: { "mimeTypes": ["text/html;profile=mcp-app"] } });
+    RawObject::one("extensions", &apps)
+}
+
 /// Params of `initialize` for a connection of the node. If it `server_requests` clients, one that lacks the
 /// capability responds with an error. A process that clients share has no `roots`: it may take those of one
 /// for all.
 pub(in crate::upstream) fn initialize_for_node(server_requests: bool, has_roots: bool) -> RawObject {
-    let mut capabilities = RawObject::new();
+    let mut capabilities = own_capabilities();
     if server_requests {
         capabilities.set("elicitation", raw(&serde_json::json!({ "form": {}, "url": {} })));
         capabilities.set("sampling", raw(&serde_json::json!({})));
@@ -125,7 +132,11 @@ fn read_initialized(result: &RawJson) -> Result<(ServerDescription, Version), Fa
     let version = Version::known(&text).filter(|version| version.era() == Era::Legacy);
     let other = || Failure::invalid(format!("initialize: it responds with revision {text:?}"));
     let version = version.ok_or_else(other)?;
-    Ok((ServerDescription::read(result)?, version))
+    let mut description = ServerDescription::read(result)?;
+    if version.as_str() == UNDECLARED_COMPLETIONS {
+        description.capabilities.set("completions", RawObject::new().to_raw());
+    }
+    Ok((description, version))
 }
 
 /// Members of `_meta` that each modern request repeats, because there is no session to hold them.
@@ -148,7 +159,7 @@ pub(super) fn own_request(era: Era, method: Method, mut params: RawObject) -> Re
         let own = ClientMeta {
             version: MODERN_LATEST.as_str(),
             info: Some(&client_info()),
-            capabilities: RawObject::new(),
+            capabilities: own_capabilities(),
             log_level: None,
         };
         params.set("_meta", raw(&own));

@@ -5,8 +5,8 @@
 //! request gives way: before a call of a tool that has asked before, and when an input request is refused.
 
 use std::collections::HashSet;
-use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use parking_lot::Mutex;
@@ -14,6 +14,7 @@ use tokio::time::Instant;
 use tokio_util::sync::{CancellationToken, DropGuard};
 
 use super::request_table::RequestOwner;
+use super::shared_input::SharedInput;
 use crate::mcp::Request;
 use crate::upstream::upstream_state::UpstreamState;
 
@@ -33,7 +34,11 @@ pub(super) struct InputTurns {
 struct Turns {
     open: Vec<Arc<Turn>>,
     asking: HashSet<Box<str>>,
+    shared: Vec<(RequestOwner, Weak<SharedInput>)>,
 }
+
+/// A turn, which lasts until this is dropped.
+pub(super) type HeldTurn = (Arc<Turn>, DropGuard);
 
 /// One call that has asked. Its time runs from its first input request, so asking again gains nothing.
 pub(super) struct Turn {
@@ -50,8 +55,8 @@ impl InputTurns {
         self.has_open.load(Ordering::Relaxed)
     }
 
-    /// `request` asks for the first time. Its turn lasts until the guard is dropped.
-    pub(super) fn begin(&self, request: &Request, owner: RequestOwner) -> (Arc<Turn>, DropGuard) {
+    /// `request` asks for the first time.
+    pub(super) fn begin(&self, request: &Request, owner: RequestOwner) -> Arc<HeldTurn> {
         let (over, ended) = Default::default();
         let turn = Arc::new(Turn { owner, since: Instant::now(), over, ended });
         let mut state = self.state.lock();
@@ -61,7 +66,25 @@ impl InputTurns {
             state.asking.insert(request.span_name().into());
         }
         self.has_open.store(true, Ordering::Relaxed);
-        (turn.clone(), turn.ended.clone().drop_guard())
+        Arc::new((turn.clone(), turn.ended.clone().drop_guard()))
+    }
+
+    /// Notes an open `input` request to `owner`, for its later calls.
+    pub(super) fn share(&self, owner: RequestOwner, input: &Arc<SharedInput>) {
+        let shared = &mut self.state.lock().shared;
+        shared.retain(|(_, input)| input.strong_count() > 0);
+        shared.push((owner, Arc::downgrade(input)));
+    }
+
+    /// The open input requests to `owner`.
+    pub(super) fn inputs_of(&self, owner: &RequestOwner) -> Vec<Arc<SharedInput>> {
+        let shared = &mut self.state.lock().shared;
+        shared.retain(|(_, input)| input.strong_count() > 0);
+        shared
+            .iter()
+            .filter(|(of, _)| of.is_one_with(owner))
+            .filter_map(|(_, input)| input.upgrade())
+            .collect()
     }
 
     /// Ends the overdue turns of others if `request` may ask, and waits a moment for the end of their calls.

@@ -16,6 +16,7 @@ mod open_tasks;
 mod pending_request;
 pub(super) mod progress_tokens;
 mod request_table;
+mod shared_input;
 mod unrequested;
 
 use std::sync::atomic::{AtomicBool, AtomicU32, AtomicU64, Ordering};
@@ -31,7 +32,7 @@ use tokio_util::task::TaskTracker;
 
 use crate::mcp::{
     Caller, Era, Id, Message, Method, Notification, RawJson, RawObject, Request, Response, RpcError,
-    SessionHandle, code, parse,
+    SessionHandle, code, parse_repaired,
 };
 
 use super::failure::{Failure, HttpRefusal, too_long};
@@ -52,6 +53,8 @@ const PING_MAX: Duration = Duration::from_secs(5);
 pub(super) trait NotificationSink: Send + Sync {
     /// One notification.
     fn on_notification(&self, notification: Notification);
+    /// The upstream has lost the session, so it may have restarted with other lists.
+    fn on_session_lost(&self);
     /// The only client whose session uses the connection, if there is only one.
     fn caller(&self) -> Option<&Caller> {
         None
@@ -66,8 +69,8 @@ pub(super) struct McpClient {
     own_requests: Arc<RequestTable>,
     /// Set if the upstream cannot distinguish its sessions: the requests of all of them.
     all_requests: OnceLock<Arc<RequestTable>>,
-    /// Ids of requests that are in no table.
-    last_id: AtomicU64,
+    /// The ids of its requests to a URL begin above this.
+    least_id: AtomicU64,
     closed: CancellationToken,
     close_reason: OnceLock<Arc<str>>,
     /// It has a legacy session, in which `ping` is possible.
@@ -104,7 +107,7 @@ impl McpClient {
             sink,
             own_requests: Arc::default(),
             all_requests: OnceLock::new(),
-            last_id: AtomicU64::new(0),
+            least_id: AtomicU64::new(0),
             closed: CancellationToken::new(),
             close_reason: OnceLock::new(),
             is_legacy: AtomicBool::new(false),
@@ -191,6 +194,20 @@ impl McpClient {
                 // All connections lead to one server.
                 self.state.suspected.notify_one();
             }
+        }
+    }
+
+    /// Closes it, because the upstream has lost the session.
+    fn lose_session(&self) {
+        self.close(&Failure::SessionForgotten.to_string());
+        self.sink.on_session_lost();
+    }
+
+    /// Closes it if `failure` was the upstream's way to say that it has lost the session. The request may have run.
+    async fn check_session(&self, era: Era, failure: &Failure) {
+        if era == Era::Legacy && failure.may_be_loss_of_session() && self.transport.has_lost_session().await {
+            self.has_served.store(true, Ordering::Relaxed);
+            self.lose_session();
         }
     }
 
@@ -283,13 +300,7 @@ impl McpClient {
     /// One message of the upstream; an error is without secrets.
     fn read(&self, bytes: &Bytes) -> Result<Message, (Option<Id>, RpcError)> {
         self.heard().fetch_add(1, Ordering::Relaxed);
-        let mut message = parse(bytes.clone()).or_else(|error| match numbers::without_nan(bytes) {
-            Some(mended) => {
-                self.state.note_once("it sends NaN or Infinity, which JSON does not have: clients read null");
-                parse(mended)
-            }
-            None => Err(error),
-        })?;
+        let mut message = parse_repaired(bytes, |note| self.state.note_once(note))?;
         self.state.secrets.redact_message(&mut message);
         Ok(message)
     }
@@ -316,6 +327,7 @@ impl McpClient {
     fn take_response(&self, response: Response) {
         if self.transport.has_own_streams() {
             // A response counts on the stream of its request alone.
+            self.transport.on_foreign_response();
             self.state.counts.unexpected.add(1);
             return;
         }
@@ -357,6 +369,7 @@ async fn read(client: Weak<McpClient>, closed: CancellationToken, mut incoming: 
         let Some(client) = client.upgrade() else { return };
         match next {
             Some(Ok(next)) => client.take(next),
+            Some(Err(Failure::SessionForgotten)) => return client.lose_session(),
             Some(Err(failure)) => return client.close(&failure.to_string()),
             None => return client.close("the connection ended"),
         }
@@ -381,7 +394,7 @@ pub(super) fn error_of(error: &RawJson) -> RpcError {
 /// 404 a meaning; they are kept.
 fn refusal(era: Era, refused: HttpRefusal) -> Failure {
     let status = refused.status;
-    match parse(refused.body.clone()) {
+    match parse_repaired(&refused.body, |_| {}) {
         Ok(Message::Response(Response { outcome: Err(error), .. })) if !refused.is_about_credentials() => {
             let keeps = era == Era::Modern && matches!(status.as_u16(), 400 | 404);
             let error = error_of(&error);

@@ -2,7 +2,7 @@
 
 use bytes::Bytes;
 
-use crate::mcp::{Id, RawJson, RawObject, raw, split_batch};
+use crate::mcp::{Id, RawJson, RawObject, Request, TRACE_HEADERS, raw, split_batch};
 use crate::telemetry::TraceHeaders;
 
 /// The number that `id` is, if we can have minted it. Some servers send numbers back as text or with a
@@ -10,26 +10,6 @@ use crate::telemetry::TraceHeaders;
 pub(super) fn number(id: &Id) -> Option<u64> {
     let text = id.as_json().trim_matches('"');
     text.strip_suffix(".0").unwrap_or(text).parse().ok()
-}
-
-/// `message` with null for the numbers that Python writes and JSON does not have; `None` if there are none.
-pub(super) fn without_nan(message: &[u8]) -> Option<Vec<u8>> {
-    const WORDS: [&[u8]; 3] = [b"NaN", b"Infinity", b"-Infinity"];
-    let mut mended = Vec::with_capacity(message.len());
-    let (mut rest, mut in_string, mut escaped, mut is_changed) = (message, false, false, false);
-    while let Some((byte, after)) = rest.split_first() {
-        let word = WORDS.into_iter().find(|word| !in_string && rest.starts_with(word));
-        if let Some(word) = word {
-            mended.extend_from_slice(b"null");
-            (rest, is_changed) = (&rest[word.len()..], true);
-            continue;
-        }
-        in_string ^= *byte == b'"' && !escaped;
-        escaped = *byte == b'\\' && !escaped;
-        mended.push(*byte);
-        rest = after;
-    }
-    is_changed.then_some(mended)
 }
 
 /// Messages in `bytes`: one, or those of a batch, which older revisions allow.
@@ -63,6 +43,26 @@ pub(super) fn with_trace(params: &RawObject, trace: TraceHeaders) -> RawObject {
     let mut params = params.clone();
     params.set("_meta", meta.to_raw());
     params
+}
+
+/// The params of `request` with the trace context of its client's headers, for a program, which gets no headers.
+/// `None` if they add nothing.
+pub(super) fn with_trace_of_headers(request: &Request) -> Option<RawObject> {
+    let (headers, mut meta) =
+        (request.meta.headers.as_ref()?, request.params.object("_meta").unwrap_or_default());
+    let has_own = request.meta.traceparent.is_some();
+    let mut is_added = false;
+    for name in TRACE_HEADERS.into_iter().filter(|name| !has_own || *name == "baggage") {
+        let values: Vec<&str> =
+            headers.iter().filter(|(it, _)| it == name).map(|(_, value)| &**value).collect();
+        if !values.is_empty() && meta.get(name).is_none() {
+            meta.set(name, raw(&values.join(",")));
+            is_added = true;
+        }
+    }
+    let mut params = is_added.then(|| request.params.clone())?;
+    params.set("_meta", meta.to_raw());
+    Some(params)
 }
 
 /// The id of a response of which only the head can be read: the members before the first nested value.
@@ -112,15 +112,6 @@ mod tests {
         assert_eq!(id(r#"{"jsonrpc":"2.0","result":{"id":7}"#), None);
         assert_eq!(id(r#"{"jsonrpc":"2.0","method":"x","id":7"#), None);
         assert_eq!(id("no json"), None);
-    }
-
-    #[test]
-    fn numbers_that_json_does_not_have_are_null_outside_of_strings() {
-        let mended = |text: &str| without_nan(text.as_bytes()).map(|bytes| String::from_utf8(bytes).unwrap());
-        let text = r#"{"a":[NaN,-Infinity,Infinity,-1],"NaN":"\\","b":"\"NaN"}"#;
-        let expected = r#"{"a":[null,null,null,-1],"NaN":"\\","b":"\"NaN"}"#;
-        assert_eq!(mended(text).as_deref(), Some(expected));
-        assert_eq!(mended(expected), None);
     }
 
     #[test]

@@ -23,6 +23,9 @@ use super::{McpClient, refusal};
 /// still ask or report, and no other client should read that.
 const BACKOFFS_KNOWN: u32 = 6;
 
+/// Requests to a URL after which their ids begin again. Three times as many fit into 31 bits.
+pub(super) const IDS: u64 = 1 << 29;
+
 /// Progress of a request.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(super) enum Stage {
@@ -81,13 +84,16 @@ impl McpClient {
             was_taken: false,
             skipped: None,
         };
+        let id = self.transport.has_own_streams().then(|| {
+            self.least_id.load(Ordering::Relaxed) + self.state.sent.fetch_add(1, Ordering::Relaxed) % IDS + 1
+        });
         if self.is_spoken_of(era) {
             let (waiter, response) = oneshot::channel();
             let table = self.requests().clone();
-            running.id = table.open(owner, waiter, inbox, permit).map_err(Failure::Closed)?;
+            running.id = table.open(id, owner, waiter, inbox, permit).map_err(Failure::Closed)?;
             (running.table, running.response) = (Some(table), Some(response));
         } else {
-            running.id = self.last_id.fetch_add(1, Ordering::Relaxed) + 1;
+            running.id = id.unwrap_or_default();
             running.permit = permit;
         }
         Ok(running)
@@ -177,7 +183,7 @@ impl PendingRequest {
             Failure::SessionForgotten => {
                 self.stage = Stage::Absent;
                 self.client.has_served.store(true, Ordering::Relaxed);
-                self.client.close("the upstream has lost the session");
+                self.client.lose_session();
                 match self.was_taken {
                     true => {
                         Failure::Closed("the upstream lost the session while the request was running".into())

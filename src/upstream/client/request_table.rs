@@ -121,12 +121,13 @@ pub(in crate::upstream) struct RequestTable {
 }
 
 impl RequestTable {
-    /// One more, under an id that was never used here.
+    /// One more, under `id` or else under the next number.
     ///
     /// # Errors
     /// The reason why no more requests are accepted.
     pub(super) fn open(
         &self,
+        id: Option<u64>,
         owner: RequestOwner,
         response: Waiter,
         inbox: Option<InboxSender>,
@@ -137,14 +138,9 @@ impl RequestTable {
             return Err(reason.clone());
         }
         open.last_id += 1;
-        let id = open.last_id;
+        let id = id.unwrap_or(open.last_id);
         open.calls.insert(id, OpenRequest { owner, response: Some(response), inbox, permit });
         Ok(id)
-    }
-
-    /// Numbers the next requests from above `last_id`.
-    pub(super) fn continue_after(&self, last_id: u64) {
-        self.open.lock().last_id = last_id;
     }
 
     /// The peer answers `id` with `result`, which may be a task: before [`RequestTable::take`], so that its
@@ -245,6 +241,13 @@ impl RequestTable {
     /// Inboxes of all clients that wait.
     pub(super) fn inboxes(&self) -> Vec<InboxSender> {
         self.open.lock().calls.values().filter_map(|call| call.inbox.clone()).collect()
+    }
+
+    /// Inboxes of the requests of `owner` that wait.
+    pub(super) fn inboxes_of(&self, owner: &RequestOwner) -> Vec<InboxSender> {
+        let open = self.open.lock();
+        let calls = open.calls.values().filter(|call| call.owner.is_one_with(owner));
+        calls.filter_map(|call| call.inbox.clone()).collect()
     }
 
     /// Accepts no more requests, for the reason that was given first; returns all waiting callers.

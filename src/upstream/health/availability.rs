@@ -80,13 +80,8 @@ impl<T: Clone> EraAvailability<T> {
         }
     }
 
-    /// Connection that serves `era`. Waits for a first start, in bounded time; fails at once while the
-    /// upstream is not available.
-    ///
-    /// # Errors
-    /// An error with the reason why `method` cannot be served.
-    pub(crate) async fn ready(&self, state: &UpstreamState, era: Era, method: &str) -> Result<T, RpcError> {
-        let mut availability = self.of(era).subscribe();
+    /// Lets it start if it is asleep.
+    pub(crate) fn wake(&self, era: Era) {
         self.of(era).send_if_modified(|availability| {
             let is_idle = matches!(availability, Availability::Idle);
             if is_idle {
@@ -94,6 +89,16 @@ impl<T: Clone> EraAvailability<T> {
             }
             is_idle
         });
+    }
+
+    /// Connection that serves `era`. Waits for a first start, in bounded time; fails at once while the
+    /// upstream is not available.
+    ///
+    /// # Errors
+    /// An error with the reason why `method` cannot be served.
+    pub(crate) async fn ready(&self, state: &UpstreamState, era: Era, method: &str) -> Result<T, RpcError> {
+        let mut availability = self.of(era).subscribe();
+        self.wake(era);
         let within = START_TIMEOUT;
         let known = tokio::time::timeout(
             within,

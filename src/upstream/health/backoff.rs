@@ -1,4 +1,4 @@
-//! Backoffs between starts of an upstream that fails: doubling, bounded, with jitter so that nodes do not
+//! Backoffs between attempts to reach an upstream: doubling, bounded, with jitter so that nodes do not
 //! start in step.
 //!
 //! Pure: chance is an argument. The owner decides when to call [`Backoff::reset`].
@@ -6,6 +6,9 @@
 use std::time::Duration;
 
 use erlmcp_peer::random;
+
+/// Time after which a stream or a connection counts as one that works.
+const LASTED: Duration = Duration::from_secs(5);
 
 /// The backoff of one upstream.
 #[derive(Debug)]
@@ -27,6 +30,14 @@ impl Backoff {
         self.next_ms = whole.saturating_mul(2).min(self.max_ms);
         let half = whole / 2;
         Duration::from_millis(half + jitter % (whole - half + 1))
+    }
+
+    /// Notes the end of a stream or a connection after `age`. Only one that has lasted leads back to the first
+    /// value, whatever it has brought.
+    pub(crate) fn ended(&mut self, age: Duration) {
+        if age >= LASTED {
+            self.reset();
+        }
     }
 
     /// Back to the first value.

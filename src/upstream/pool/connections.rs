@@ -147,7 +147,7 @@ impl Connections {
     /// # Errors
     /// The reason why `method` cannot be served.
     pub(crate) async fn ready(&self, era: Era, method: &Method) -> Result<Arc<McpClient>, RpcError> {
-        match self.availability.now(era) {
+        match self.open_now(era) {
             Some(client) => Ok(client),
             None => {
                 let ready = Box::pin(self.stop.run_until_cancelled(self.wait_until_ready(era, method))).await;
@@ -157,6 +157,10 @@ impl Connections {
     }
 
     async fn wait_until_ready(&self, era: Era, method: &Method) -> Result<Arc<McpClient>, RpcError> {
+        let noticed = self.availability.change(era);
+        if self.availability.now(era).is_some_and(|client| client.closed().is_cancelled()) {
+            let _ = tokio::time::timeout(TRY_MAX, noticed).await;
+        }
         let ready = self.availability.ready(&self.state, era, method).await;
         if ready.is_ok() {
             return ready;
@@ -169,6 +173,20 @@ impl Connections {
         // A server that was down may be back, and to find out costs little.
         let _ = tokio::time::timeout(TRY_MAX, tried).await;
         self.availability.ready(&self.state, era, method).await
+    }
+
+    /// Not a connection that has ended, although its supervisor may not have noticed that yet.
+    fn open_now(&self, era: Era) -> Option<Arc<McpClient>> {
+        self.availability.now(era).filter(|client| !client.closed().is_cancelled())
+    }
+
+    /// The shared connection for `era`, if it is open. Otherwise its start begins.
+    pub(crate) fn ready_now(&self, era: Era) -> Option<Arc<McpClient>> {
+        let client = self.open_now(era);
+        if client.is_none() {
+            self.availability.wake(era);
+        }
+        client
     }
 
     /// Ends the backoff before the next attempt to open a connection, if there is one.
@@ -288,6 +306,9 @@ impl SharedSink {
 }
 
 impl NotificationSink for SharedSink {
+    /// The lists are read with the next connection.
+    fn on_session_lost(&self) {}
+
     fn on_notification(&self, notification: Notification) {
         let Notification { method, params, .. } = notification;
         if method == Method::ListenAcknowledged {
@@ -310,6 +331,10 @@ struct SessionSink {
 }
 
 impl NotificationSink for SessionSink {
+    fn on_session_lost(&self) {
+        self.changes.anything();
+    }
+
     fn caller(&self) -> Option<&Caller> {
         Some(&self.caller)
     }

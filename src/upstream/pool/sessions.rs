@@ -18,6 +18,7 @@ use std::time::Duration;
 
 use parking_lot::Mutex;
 use tokio::sync::Semaphore;
+use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 
 use super::connections::Connections;
@@ -53,6 +54,8 @@ pub(crate) struct SessionConnection {
     /// The session has moved to another node.
     is_left: AtomicBool,
     subscriptions: Arc<Subscriptions>,
+    /// Between the connections that the node opens for them.
+    reopenings: Mutex<Backoff>,
     ended: CancellationToken,
 }
 
@@ -349,6 +352,7 @@ impl SessionConnections {
                 is_inherited_state_lost: AtomicBool::new(false),
                 is_left: AtomicBool::new(false),
                 subscriptions: Arc::default(),
+                reopenings: Mutex::new(Backoff::new(state.options.restart_ms)),
                 ended: session.ended().child_token(),
             }
         };
@@ -387,7 +391,7 @@ impl SessionConnections {
         let (all, caller, session) = (self.clone(), caller.clone(), session.clone());
         let (open, subscriptions) = (client.clone(), slot.subscriptions.clone());
         self.connections.tasks.spawn(async move {
-            let state = &all.connections.state;
+            let (state, began) = (&all.connections.state, Instant::now());
             let level = || session.log_level().filter(|_| has_logging);
             let missed =
                 |uri: &str| state.push(&caller, &Method::ResourceUpdated, RawObject::one("uri", uri));
@@ -395,7 +399,7 @@ impl SessionConnections {
                 () = end => {}
                 () = subscriptions.follow(&open, level, missed) => {}
             }
-            all.reopen(&caller, &session).await;
+            all.reopen(&caller, &session, began.elapsed()).await;
         });
         Ok(client)
     }
@@ -434,27 +438,31 @@ impl SessionConnections {
         Ok((client, has_logging))
     }
 
-    /// Opens the connection again for a client that only listens, and makes no call that would do it.
+    /// Opens the connection again for a client that only listens, and makes no call that would do it. The last one
+    /// has ended after `age`.
     fn reopen<'a>(
         self: &'a Arc<Self>,
         caller: &'a Caller,
         session: &'a Arc<dyn SessionPort>,
+        age: Duration,
     ) -> Pin<Box<dyn Future<Output = ()> + Send + 'a>> {
         Box::pin(async move {
-            let mut backoff = Backoff::new(self.connections.state.options.restart_ms);
-            let is_wanted = || {
+            let wanted = || {
                 let slot = self.slots.get(session.key());
                 let slot = slot.filter(|slot| !slot.ended.is_cancelled() && slot.now().is_none());
-                slot.is_some_and(|slot| !slot.subscriptions.is_empty())
+                slot.filter(|slot| !slot.subscriptions.is_empty())
             };
-            while is_wanted() && !self.connections.stop.is_cancelled() {
-                let method = Method::ResourcesSubscribe;
-                if let Ok(slot) = self.slot(caller, session, &method)
+            let method = Method::ResourcesSubscribe;
+            wanted().inspect(|slot| slot.reopenings.lock().ended(age));
+            while let Some(delay) = wanted().map(|slot| slot.reopenings.lock().delay(jitter()))
+                && self.connections.stop.run_until_cancelled(tokio::time::sleep(delay)).await.is_some()
+            {
+                if wanted().is_some()
+                    && let Ok(slot) = self.slot(caller, session, &method)
                     && self.opened(&Arc::new(slot), caller, session, &method).await.is_ok()
                 {
                     return;
                 }
-                tokio::time::sleep(backoff.delay(jitter())).await;
             }
         })
     }

@@ -24,8 +24,13 @@ pub(crate) async fn call_in_own_session(
     permit: RequestPermit,
 ) -> Result<RawJson, Failure> {
     let is_single = connections.connector.starts_process();
-    let session =
-        if is_single { BridgedSession::of_call(caller) } else { BridgedSession::of_principal(caller) };
+    let forwarded: Vec<_> =
+        request.meta.headers_in(&connections.state.options.upstream.forward_headers).collect();
+    let session = if is_single {
+        BridgedSession::of_call(caller)
+    } else {
+        BridgedSession::of_principal(caller, &forwarded)
+    };
     let (sessions, session): (_, Arc<dyn SessionPort>) = (sessions.clone(), Arc::new(session));
     let end = is_single.then(|| SessionEnd { sessions: sessions.clone(), session: session.clone() });
     let (translated, as_legacy) = (to_legacy::request(request), to_legacy::caller(caller));

@@ -332,7 +332,7 @@ async fn listen(
         };
         let mut stream = Box::pin(shared.client.listen(params));
         let mut opened = Box::pin(tokio::time::timeout(ACKNOWLEDGE_MAX, shared.sink.acknowledged()));
-        let mut is_open = false;
+        let (mut is_open, began) = (false, tokio::time::Instant::now());
         let refused = loop {
             tokio::select! {
                 is_refused = &mut stream => break Some(is_refused),
@@ -368,7 +368,7 @@ async fn listen(
         }
         subscriptions.start_over();
         if is_open {
-            backoff.reset();
+            backoff.ended(began.elapsed());
         }
         tokio::time::sleep(backoff.delay(jitter())).await;
     }

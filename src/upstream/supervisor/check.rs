@@ -13,7 +13,7 @@ use crate::upstream::catalog::{Lists, collect};
 use crate::upstream::failure::Failure;
 use crate::upstream::options::{START_TIMEOUT, UpstreamOptions};
 use crate::upstream::pool::connections::{Connections, SharedConnection};
-use crate::upstream::registry::{UpstreamDeps, UpstreamError, connections};
+use crate::upstream::registry::{UpstreamDeps, UpstreamError, processes};
 use crate::upstream::secrets::Secrets;
 use crate::upstream::transport::stdio::child::Spawner;
 use crate::util::clock;
@@ -105,7 +105,7 @@ fn open(
     let spawner = Spawner::start(launcher.clone())?;
     spawner.protect(&options.protected);
     let deps = UpstreamDeps { launcher, states };
-    connections(options, &deps, &spawner, CancellationToken::new(), &TaskTracker::new())
+    Ok(processes(options, &deps, &spawner, CancellationToken::new(), &TaskTracker::new())?.all.swap_remove(0))
 }
 
 fn described(found: &[SharedConnection]) -> String {
@@ -133,7 +133,7 @@ async fn count_lists(connections: &Connections, found: &[SharedConnection]) -> R
     reading.put_into(&mut lists);
     let [tools, prompts, resources, templates] = lists.map(|list| list.len());
     let mut text = format!("{tools} tools, {prompts} prompts, {} resources", resources + templates);
-    for note in reading.notes {
+    for (_, note) in reading.notes {
         text += &format!("; {note}");
     }
     for (kind, failure) in reading.failed {

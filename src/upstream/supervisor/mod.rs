@@ -242,7 +242,7 @@ impl Supervisor {
             let mut lists: Lists = ListKind::ALL.map(|kind| newest.list(kind).items.clone());
             reading.put_into(&mut lists);
             state.catalogs.publish(*era, description, &lists);
-            reading.notes.iter().for_each(|note| state.note_once(note));
+            state.note_lists(*era, kinds, &reading.notes);
             failed.extend(reading.failed);
         }
         Ok(failed)
@@ -295,9 +295,9 @@ impl Supervisor {
                     changes.found(connections.state.catalogs.versions() != before);
                     read
                 }
-                () = tokio::time::sleep(refresh), if !is_process => {
+                () = tokio::time::sleep(refresh), if !is_process || connections.state.has_list_notes() => {
                     let mut newest = shared.clone();
-                    if newest.learn(&connections).await {
+                    if !is_process && newest.learn(&connections).await {
                         break WatchEnd::Learned(newest);
                     }
                     self.refresh(shared, &ListKind::ALL, &unread).await

@@ -80,6 +80,14 @@ pub(super) trait Transport: Send + Sync + 'static {
         true
     }
 
+    /// Asks the upstream whether it has lost the session. False if that cannot be found out.
+    fn has_lost_session(&self) -> BoxFuture<'_, bool> {
+        Box::pin(std::future::ready(false))
+    }
+
+    /// The stream of a request has brought the response to another one.
+    fn on_foreign_response(&self) {}
+
     /// Resolves when the stream of the upstream's own messages is open again after a break. The upstream may have
     /// restarted, and still accept the session without its subscriptions.
     fn reopened(&self) -> BoxFuture<'_, ()> {

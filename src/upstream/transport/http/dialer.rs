@@ -9,7 +9,7 @@ use std::time::Duration;
 
 use futures_util::TryFutureExt as _;
 use futures_util::future::BoxFuture;
-use http::Uri;
+use http::{HeaderMap, HeaderValue, Uri, header};
 use hyper_rustls::{HttpsConnector, HttpsConnectorBuilder};
 use hyper_util::client::legacy::connect::HttpConnector;
 use hyper_util::client::legacy::connect::proxy::Tunnel;
@@ -20,6 +20,8 @@ use rustls::pki_types::pem::PemObject;
 use rustls::{ClientConfig, RootCertStore};
 use tokio::net::TcpStream;
 use tower_service::Service;
+
+use crate::util::http_client::USER_AGENT;
 
 /// Time to connect to an upstream by URL.
 const CONNECT_TIMEOUT_MS: u64 = 5_000;
@@ -107,7 +109,8 @@ impl Service<Uri> for Dialer {
         if to.scheme_str() == Some("http") {
             return Box::pin(self.tcp.call(proxy.uri().clone()).err_into());
         }
-        let mut tunnel = Tunnel::new(proxy.uri().clone(), self.tcp.clone());
+        let mut tunnel = Tunnel::new(proxy.uri().clone(), self.tcp.clone())
+            .with_headers(HeaderMap::from_iter([(header::USER_AGENT, HeaderValue::from_static(USER_AGENT))]));
         if let Some(credentials) = proxy.basic_auth() {
             tunnel = tunnel.with_auth(credentials.clone());
         }

@@ -1,12 +1,12 @@
 //! One HTTP endpoint: sends requests and receives JSON or events, both limited in size.
 //!
-//! Redirects are followed only within the origin, and headers of clients are never forwarded: besides the
-//! protocol's own headers, only those of the operator are sent.
+//! Redirects are followed only within the origin, so that the operator's headers reach no other server.
 
 use std::convert::Infallible;
 use std::future::{Ready, ready};
 use std::pin::Pin;
-use std::sync::{Arc, OnceLock};
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::task::{Context, Poll};
 use std::time::UNIX_EPOCH;
 
@@ -14,15 +14,17 @@ use bytes::{Bytes, BytesMut};
 use erlmcp_peer::causes::with_causes;
 use http::header::{
     ACCEPT, ACCEPT_ENCODING, CONTENT_ENCODING, CONTENT_LENGTH, CONTENT_TYPE, HOST, LOCATION,
-    PROXY_AUTHORIZATION, RETRY_AFTER, TRANSFER_ENCODING,
+    PROXY_AUTHORIZATION, RETRY_AFTER, TRANSFER_ENCODING, USER_AGENT,
 };
 use http::uri::Scheme;
 use http::{HeaderMap, HeaderValue, Method, StatusCode, Uri};
 use http_body::Body as _;
 use http_body_util::{BodyExt, Either, LengthLimitError, Limited};
+use parking_lot::RwLock;
 use smol_str::ToSmolStr as _;
 use tower_http::decompression::{Decompression, DecompressionBody};
 use tower_service::Service;
+use url::{Position, Url};
 
 use super::cookies::Cookies;
 use super::dialer::{dialer, proxy, tls};
@@ -32,16 +34,18 @@ use super::room::{FREE_BYTES, HeldRoom, Room};
 use super::sse::{SseEvent, SseParser};
 use crate::auth::ClientKey;
 use crate::config::public_url;
-use crate::mcp::one_line;
+use crate::mcp::{Request, one_line};
 use crate::upstream::credentials::OwnHeaders;
 use crate::upstream::failure::{Failure, HttpRefusal, too_long};
 use crate::upstream::options::UpstreamOptions;
-use crate::util::clock;
+use crate::util::{clock, http_client};
 
 /// Longest body of a refusal that is read, in bytes.
 const REFUSAL_BYTES_MAX: usize = 64 * 1024;
 /// Usual size of the head of a request, in bytes.
 const HEAD_BYTES: usize = 512;
+/// Most redirects that are followed for one request.
+const REDIRECTS_MAX: usize = 5;
 
 /// Codings that can be read. The plain one is preferred, because compression may hold events back.
 const CODINGS: &str = "accept-encoding: identity, gzip;q=0.5, deflate;q=0.5, br;q=0.5\r\n";
@@ -57,8 +61,9 @@ pub(super) struct Endpoint {
     /// Requests go to a proxy that forwards them, so they name their whole URL.
     is_forwarded: bool,
     uri: Uri,
-    /// Target of its redirect, once one was followed.
-    moved: Arc<OnceLock<Uri>>,
+    moved: Arc<Moved>,
+    /// It gets headers of clients.
+    tells_clients_apart: bool,
     headers: Arc<OwnHeaders>,
     /// For a proxy that forwards requests; one that only connects has got them already.
     proxy_credentials: Option<HeaderValue>,
@@ -67,6 +72,45 @@ pub(super) struct Endpoint {
     /// Those of one session; requests without a session have none.
     cookies: Option<Cookies>,
     bytes_max: usize,
+}
+
+/// The target to which an endpoint redirects all messages, for as long as it responds to them.
+#[derive(Default)]
+struct Moved {
+    target: RwLock<Option<Uri>>,
+    is_logged: AtomicBool,
+}
+
+/// The redirects of one request.
+#[derive(Default)]
+struct Way {
+    /// Its address so far; `None` for the configured one.
+    target: Option<Uri>,
+    /// One of them was not permanent.
+    is_temporary: bool,
+    /// An address that has got this request already.
+    avoided: Option<Uri>,
+}
+
+/// What the endpoint needs to know of a message. The default is for one of the node that must be sent only once.
+#[derive(Clone, Copy, Default)]
+pub(super) struct Purpose {
+    /// The client for which its response counts.
+    client: Option<ClientKey>,
+    /// It changes nothing at the upstream.
+    pub(super) only_reads: bool,
+    /// It is a request, so an empty response is none.
+    is_request: bool,
+}
+
+impl Purpose {
+    /// That of a message of the node that changes nothing.
+    pub(super) const READ: Purpose = Purpose { client: None, only_reads: true, is_request: true };
+
+    pub(super) fn of(request: &Request) -> Purpose {
+        let client = request.meta.charge.as_ref().map(|charge| charge.client());
+        Purpose { client, only_reads: request.method.only_reads(), is_request: true }
+    }
 }
 
 /// A response, as described by its head.
@@ -79,6 +123,30 @@ pub(super) enum HttpReply {
     Nothing,
     /// Another status.
     Refused(HttpRefusal),
+}
+
+impl HttpReply {
+    /// Whether it is from an MCP server, and not a page for people.
+    fn is_of_server(&self) -> bool {
+        match self {
+            HttpReply::Json(body, _) => is_json_rpc(body),
+            HttpReply::Events(..) => true,
+            HttpReply::Nothing => false,
+            HttpReply::Refused(refusal) => {
+                refusal.status == StatusCode::BAD_REQUEST && is_json_rpc(&refusal.body)
+            }
+        }
+    }
+
+    /// Whether it says that no server is at the address, so that the request was not processed.
+    fn is_nowhere(&self) -> bool {
+        matches!(self, HttpReply::Refused(HttpRefusal { status, body, .. })
+            if matches!(status.as_u16(), 404 | 405 | 410) && !is_json_rpc(body))
+    }
+}
+
+fn is_json_rpc(body: &[u8]) -> bool {
+    memchr::memmem::find(body, b"\"jsonrpc\"").is_some()
 }
 
 impl Endpoint {
@@ -108,6 +176,7 @@ impl Endpoint {
             proxy_credentials,
             uri,
             moved: Arc::default(),
+            tells_clients_apart: !options.upstream.forward_headers.is_empty(),
             room: Room::new(),
             cookies: None,
             headers,
@@ -130,30 +199,63 @@ impl Endpoint {
         Endpoint { cookies: Some(Cookies::default()), ..self.clone() }
     }
 
-    /// Address as configured, or named by the server.
-    pub(super) fn uri(&self) -> &Uri {
-        &self.uri
-    }
-
     /// Sends one encoded message.
     ///
     /// # Errors
     /// The reason why there is no response.
-    pub(super) async fn post(&self, headers: HeaderMap, message: Bytes) -> Result<HttpReply, Failure> {
-        self.post_for(None, headers, message).await
-    }
-
-    /// Sends a request whose response counts for `client`.
-    ///
-    /// # Errors
-    /// As [`Endpoint::post`].
-    pub(super) async fn post_for(
+    pub(super) async fn post(
         &self,
-        client: Option<ClientKey>,
+        purpose: Purpose,
         headers: HeaderMap,
         message: Bytes,
     ) -> Result<HttpReply, Failure> {
-        self.send(Method::POST, client, &headers, &message).await
+        let remembered = self.moved.target.read().clone();
+        let mut way = Way { target: remembered.clone(), ..Way::default() };
+        let reply = self.post_by(&mut way, purpose, &headers, &message).await;
+        if remembered.is_none() || !reply.as_ref().is_ok_and(HttpReply::is_nowhere) {
+            return reply;
+        }
+        let mut way = Way { avoided: way.target, ..Way::default() };
+        let again = Box::pin(self.post_by(&mut way, purpose, &headers, &message)).await;
+        if way.target == way.avoided { reply } else { again }
+    }
+
+    async fn post_by(
+        &self,
+        way: &mut Way,
+        purpose: Purpose,
+        headers: &HeaderMap,
+        message: &Bytes,
+    ) -> Result<HttpReply, Failure> {
+        let reply = self.send((Method::POST, way), purpose, headers, message).await;
+        if let Some(target) = &way.target
+            && (purpose.is_request || !matches!(reply, Ok(HttpReply::Nothing)))
+        {
+            // Any other target may be for this request or this client alone.
+            let is_for_all =
+                is_same_but_for_slash(&self.uri, target) || !way.is_temporary && !self.tells_clients_apart;
+            self.remember(
+                Some(target.clone())
+                    .filter(|_| is_for_all && reply.as_ref().is_ok_and(HttpReply::is_of_server)),
+            );
+        }
+        reply
+    }
+
+    /// Sends the next messages to `target`, or else to the configured address.
+    fn remember(&self, target: Option<Uri>) {
+        if let Some(target) = target.as_ref().filter(|_| !self.moved.is_logged.swap(true, Ordering::Relaxed))
+        {
+            let (url, target) = (public_url(&self.uri.to_string()), public_url(&target.to_string()));
+            let target = &*self.headers.secrets.redact(&target);
+            tracing::warn!(url, target, "an upstream redirects; set its url to the target");
+        }
+        *self.moved.target.write() = target;
+    }
+
+    /// See [`ConnectionPool::close_idle`].
+    pub(super) fn close_idle(&self) {
+        self.pool.close_idle();
     }
 
     /// Opens an event stream.
@@ -161,7 +263,18 @@ impl Endpoint {
     /// # Errors
     /// The reason why there is none.
     pub(super) async fn get(&self, headers: HeaderMap) -> Result<HttpReply, Failure> {
-        self.send(Method::GET, None, &headers, &Bytes::new()).await
+        self.send((Method::GET, &mut Way::default()), Purpose::READ, &headers, &Bytes::new()).await
+    }
+
+    /// The same, with the address that has responded.
+    ///
+    /// # Errors
+    /// As [`Endpoint::get`].
+    pub(super) async fn get_with_address(&self) -> Result<(HttpReply, Uri), Failure> {
+        let mut way = Way::default();
+        let reply =
+            self.send((Method::GET, &mut way), Purpose::READ, &HeaderMap::new(), &Bytes::new()).await?;
+        Ok((reply, way.target.unwrap_or_else(|| self.uri.clone())))
     }
 
     /// Ends a session.
@@ -169,47 +282,64 @@ impl Endpoint {
     /// # Errors
     /// The reason why the result is unknown.
     pub(super) async fn delete(&self, headers: HeaderMap) -> Result<HttpReply, Failure> {
-        self.send(Method::DELETE, None, &headers, &Bytes::new()).await
+        self.send((Method::DELETE, &mut Way::default()), Purpose::default(), &headers, &Bytes::new()).await
     }
 
+    /// Sends a request, and follows its redirects on `way`.
     async fn send(
         &self,
-        method: Method,
-        client: Option<ClientKey>,
+        (method, way): (Method, &mut Way),
+        Purpose { client, only_reads, .. }: Purpose,
         headers: &HeaderMap,
         body: &Bytes,
     ) -> Result<HttpReply, Failure> {
-        let (mut target, mut may_renew) = (None, true);
-        let (mut head, body) = loop {
-            let uri = target.as_ref().or(self.moved.get()).unwrap_or(&self.uri);
-            let (head, body) =
-                self.pool.send(self.head(&method, uri, headers, body.len()), body.clone()).await?;
+        let (mut redirects, mut may_renew) = (0, true);
+        let (head, body) = loop {
+            let uri = way.target.as_ref().unwrap_or(&self.uri);
+            let request = self.head(&method, uri, headers, body.len());
+            let (head, body) = self.pool.send(request, body.clone(), only_reads).await?;
             self.cookies.iter().for_each(|cookies| cookies.keep(&head.headers));
             // The request was not processed, and its token may have been replaced.
-            if std::mem::take(&mut may_renew)
-                && head.status == StatusCode::UNAUTHORIZED
+            if head.status == StatusCode::UNAUTHORIZED
+                && std::mem::take(&mut may_renew)
                 && self.headers.renew()
             {
                 continue;
             }
-            if !head.status.is_redirection() || target.is_some() {
+            if !head.status.is_redirection() {
                 break (head, body);
             }
-            target = Some(redirected(uri, &head)?);
+            redirects += 1;
+            if redirects > REDIRECTS_MAX {
+                let reason = format!("it redirects more than {REDIRECTS_MAX} times; set url to its address");
+                return Err(Failure::invalid(reason));
+            }
+            way.target = Some(redirected(&method, uri, &head)?);
+            way.is_temporary |= head.status != StatusCode::PERMANENT_REDIRECT;
+            if way.target == way.avoided {
+                return Ok(HttpReply::Nothing);
+            }
         };
-        if let Some(target) = target.filter(|_| !head.status.is_redirection())
-            && self.moved.set(target.clone()).is_ok()
-        {
-            let (url, target) = (public_url(&self.uri.to_string()), public_url(&target.to_string()));
-            let target = &*self.headers.secrets.redact(&target);
-            tracing::warn!(url, target, "an upstream redirects; set its url to the target");
-        }
+        self.read(head, body, client).await
+    }
+
+    /// Reads a response, whose memory counts for `client`.
+    async fn read(
+        &self,
+        mut head: ResponseHead,
+        body: PooledBody,
+        client: Option<ClientKey>,
+    ) -> Result<HttpReply, Failure> {
         let body = match head.headers.contains_key(CONTENT_ENCODING) {
             true => Box::pin(decompressed(&mut head.headers, body)).await,
             false => Either::Left(body),
         };
-        // The header is still there if the response could not be decompressed.
-        let coding = head.headers.get(CONTENT_ENCODING).filter(|coding| *coding != "identity");
+        // The header is still there if the response could not be decompressed. Some servers name a charset there.
+        let is_compressed = |coding: &&HeaderValue| {
+            let coding = String::from_utf8_lossy(coding.as_bytes()).to_ascii_lowercase();
+            ["br", "compress", "deflate", "gzip", "zstd"].iter().any(|name| coding.contains(name))
+        };
+        let coding = head.headers.get(CONTENT_ENCODING).filter(is_compressed);
         if let Some(coding) = coding.filter(|_| head.status.is_success()) {
             return Err(Failure::invalid(format!(
                 "its response is compressed as {coding:?}, which cannot be read"
@@ -252,6 +382,9 @@ impl Endpoint {
         head += " HTTP/1.1\r\n";
         if !headers.contains_key(HOST) {
             head.extend(["host: ", &self.host, "\r\n"]);
+        }
+        if !headers.contains_key(USER_AGENT) {
+            head.extend(["user-agent: ", http_client::USER_AGENT, "\r\n"]);
         }
         head += CODINGS;
         if method == Method::POST {
@@ -317,28 +450,30 @@ fn retry_after_ms(headers: &HeaderMap) -> Option<u64> {
     Some(u64::try_from(at.as_millis()).ok()?.saturating_sub(clock::unix_ms()))
 }
 
-/// Target of a redirect that may be followed: 307 and 308 within the same origin, because they keep the
-/// request and show it to no other server.
-fn redirected(from: &Uri, response: &ResponseHead) -> Result<Uri, Failure> {
-    let location = response.headers.get(LOCATION).and_then(|value| value.to_str().ok()).unwrap_or_default();
-    let status = response.status;
-    let is_kept = matches!(status, StatusCode::TEMPORARY_REDIRECT | StatusCode::PERMANENT_REDIRECT);
-    within_origin(from, location).filter(|_| is_kept).ok_or_else(|| {
-        let location = public_url(location);
+/// Target of a redirect within the origin. Only 307 and 308 keep a message: after the others, clients send a GET.
+fn redirected(method: &Method, from: &Uri, response: &ResponseHead) -> Result<Uri, Failure> {
+    let location = response.headers.get(LOCATION).map(|value| String::from_utf8_lossy(value.as_bytes()));
+    let (location, status) = (location.unwrap_or_default(), response.status);
+    let is_kept =
+        matches!(status.as_u16(), 307 | 308) || method == Method::GET && matches!(status.as_u16(), 301..=303);
+    within_origin(from, &location).filter(|_| is_kept).ok_or_else(|| {
+        let location = public_url(&location);
         Failure::invalid(format!("HTTP {status} to {location:?}; set url to the new address"))
     })
 }
 
-/// The address that a server at `from` names, if it has the same origin.
+/// Whether two addresses differ only in a slash at the end of their path, which many frameworks redirect.
+fn is_same_but_for_slash(one: &Uri, other: &Uri) -> bool {
+    one.path().trim_end_matches('/') == other.path().trim_end_matches('/') && one.query() == other.query()
+}
+
+/// The address that a server at `from` names (RFC 3986, section 5), if it has the same origin.
 pub(super) fn within_origin(from: &Uri, named: &str) -> Option<Uri> {
-    let target = if named.starts_with('/') && !named.starts_with("//") {
-        let mut parts = from.clone().into_parts();
-        parts.path_and_query = named.parse().ok();
-        Uri::from_parts(parts).ok()
-    } else {
-        named.parse().ok()
-    };
-    target.filter(|to| to.scheme() == from.scheme() && to.authority() == from.authority())
+    let base = Url::parse(&from.to_string()).ok().filter(|_| !named.is_empty())?;
+    let target = base.join(named).ok().filter(|target| target.origin() == base.origin())?;
+    let mut parts = from.clone().into_parts();
+    parts.path_and_query = Some(target[Position::BeforePath..Position::AfterQuery].parse().ok()?);
+    Uri::from_parts(parts).ok()
 }
 
 /// The whole body on one line: JSON allows a space where it allows a line end.

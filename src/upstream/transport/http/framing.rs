@@ -5,13 +5,14 @@
 
 use std::io;
 use std::mem::MaybeUninit;
+use std::time::Duration;
 
 use bytes::{Buf as _, Bytes, BytesMut};
 use http::{HeaderMap, HeaderName, HeaderValue, StatusCode};
 use httparse::{ParserConfig, Status};
 
 /// Most header lines of one response.
-const HEADERS_MAX: usize = 100;
+const HEADERS_MAX: usize = 256;
 /// Headers that the node reads, beside those about the body and the connection.
 const KEPT: [&str; 5] = ["content-encoding", "location", "mcp-session-id", "retry-after", "set-cookie"];
 
@@ -23,6 +24,8 @@ pub(super) struct ResponseHead {
     pub(super) is_event_stream: bool,
     /// Whether another request may follow on the connection.
     pub(super) keeps_alive: bool,
+    /// Time after which the server closes the idle connection, if it names one in `Keep-Alive`.
+    pub(super) idle_timeout: Option<Duration>,
     pub(super) framing: Framing,
 }
 
@@ -54,8 +57,9 @@ impl ResponseHead {
         while !read.is_empty() {
             let mut headers = [const { MaybeUninit::uninit() }; HEADERS_MAX];
             let mut parsed = httparse::Response::new(&mut []);
-            let status =
-                ParserConfig::default().parse_response_with_uninit_headers(&mut parsed, read, &mut headers);
+            let status = ParserConfig::default()
+                .allow_obsolete_multiline_headers_in_responses(true)
+                .parse_response_with_uninit_headers(&mut parsed, read, &mut headers);
             let Status::Complete(length) = status.map_err(invalid)? else { break };
             let head = ResponseHead::of(&parsed)?;
             read.advance(length);
@@ -72,6 +76,7 @@ impl ResponseHead {
         let status = StatusCode::from_u16(parsed.code.unwrap_or(0)).map_err(invalid)?;
         let (mut headers, mut length, mut is_chunked) = (HeaderMap::new(), None, None);
         let (mut is_event_stream, mut persists, mut closes) = (None, parsed.version == Some(1), false);
+        let mut idle_timeout = None;
         for &httparse::Header { name, value } in &*parsed.headers {
             let is = |known: &str| name.eq_ignore_ascii_case(known);
             let items = || value.split(|byte| *byte == b',').map(<[u8]>::trim_ascii);
@@ -85,6 +90,8 @@ impl ResponseHead {
             } else if is("connection") {
                 closes |= items().any(|item| item.eq_ignore_ascii_case(b"close"));
                 persists |= items().any(|item| item.eq_ignore_ascii_case(b"keep-alive"));
+            } else if is("keep-alive") {
+                idle_timeout = items().find_map(timeout).or(idle_timeout);
             } else if is("content-type") {
                 let kind = b"text/event-stream";
                 is_event_stream
@@ -105,8 +112,15 @@ impl ResponseHead {
         };
         let (is_event_stream, keeps_alive) =
             (is_event_stream == Some(true), persists && is_certain && !closes);
-        Ok(ResponseHead { status, headers, is_event_stream, keeps_alive, framing })
+        Ok(ResponseHead { status, headers, is_event_stream, keeps_alive, idle_timeout, framing })
     }
+}
+
+/// The value of `parameter` if it is `timeout=SECONDS`.
+fn timeout(parameter: &[u8]) -> Option<Duration> {
+    let (name, value) = str::from_utf8(parameter).ok()?.split_once('=')?;
+    let seconds = name.trim().eq_ignore_ascii_case("timeout").then(|| value.trim().trim_matches('"'))?;
+    Duration::try_from_secs_f64(seconds.parse().ok()?).ok()
 }
 
 /// Decimal digits, without a sign.
@@ -160,7 +174,91 @@ impl Framing {
 
 #[cfg(test)]
 mod tests {
+    use http_body_util::{BodyExt as _, Empty};
+    use proptest::prelude::*;
+    use proptest::sample::select;
+    use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
+
     use super::*;
+
+    /// Status and body of `response`, after which the connection is closed; `None` if it is invalid or incomplete.
+    fn by_us(response: &[u8], step: usize) -> Option<(StatusCode, Vec<u8>)> {
+        let (mut read, mut head, mut body) = (BytesMut::new(), None, Vec::new());
+        for part in response.chunks(step) {
+            read.extend_from_slice(part);
+            if head.is_none() {
+                head = ResponseHead::take(&mut read).ok()?;
+            }
+            while let Some(head) = &mut head
+                && let Some(part) = head.framing.take(&mut read).ok()?
+            {
+                body.extend(part);
+            }
+        }
+        let head = head.filter(|head| matches!(head.framing, Framing::END | Framing::UntilClose))?;
+        Some((head.status, body))
+    }
+
+    /// The same as hyper reads it.
+    fn by_hyper(response: &[u8]) -> Option<(StatusCode, Vec<u8>)> {
+        let (client, mut server) = tokio::io::duplex(1 << 16);
+        let serve = async move {
+            let _ = server.read(&mut [0; 256]).await;
+            let _ = server.write_all(response).await;
+        };
+        let call = async {
+            let io = hyper_util::rt::TokioIo::new(client);
+            let (mut sender, connection) = hyper::client::conn::http1::handshake(io).await.ok()?;
+            tokio::spawn(connection);
+            let response = sender.send_request(http::Request::new(Empty::<Bytes>::new())).await.ok()?;
+            Some((response.status(), response.into_body().collect().await.ok()?.to_bytes().to_vec()))
+        };
+        let runtime = tokio::runtime::Builder::new_current_thread().build().unwrap();
+        runtime.block_on(async { tokio::join!(serve, call).1 })
+    }
+
+    /// A valid response in one of the three framings.
+    fn response() -> impl Strategy<Value = Vec<u8>> {
+        let interim =
+            select(&["", "HTTP/1.1 100 Continue\r\n\r\n", "HTTP/1.1 103 Hints\r\nLink: a\r\n\r\n"][..]);
+        let other = select(
+            &["", "Connection: close\r\n", "X: Content-Length: 1\r\n", "Keep-Alive: timeout=2\r\n"][..],
+        );
+        let parts = prop::collection::vec("[a0\r\n;]{1,20}", 0..4);
+        let ends = (select(&["", ";a=b"][..]), select(&["", "T: 1\r\n"][..]));
+        (interim, select(&[200, 204, 304, 404][..]), other, 0..3, parts, ends).prop_map(
+            |(interim, status, other, framing, parts, (extension, trailer))| {
+                let chunk = |part: &String| format!("{:X}{extension}\r\n{part}\r\n", part.len());
+                let rest = match framing {
+                    0 => format!("Content-Length: {}\r\n\r\n{}", parts.concat().len(), parts.concat()),
+                    1 => {
+                        let chunks: String = parts.iter().map(chunk).collect();
+                        format!("Transfer-Encoding: chunked\r\n\r\n{chunks}0\r\n{trailer}\r\n")
+                    }
+                    _ => format!("\r\n{}", parts.concat()),
+                };
+                format!("{interim}HTTP/1.1 {status} Text\r\n{other}{rest}").into_bytes()
+            },
+        )
+    }
+
+    proptest! {
+        #[test]
+        fn a_response_is_read_as_hyper_reads_it_and_a_damaged_one_never_in_another_way(
+            mut response in response(),
+            step in 1..80_usize,
+            (at, removed, byte) in (any::<prop::sample::Index>(), 0..2_usize, select(&b"\r\n019a ,:;+-"[..])),
+        ) {
+            prop_assert!(by_hyper(&response).is_some());
+            prop_assert_eq!(by_us(&response, step), by_hyper(&response));
+            let at = at.index(response.len());
+            prop_assert_eq!(by_us(&response[..at], step), by_hyper(&response[..at]));
+            response.splice(at..at + removed, [byte]);
+            if let (Some(ours), Some(theirs)) = (by_us(&response, step), by_hyper(&response)) {
+                prop_assert_eq!(ours, theirs);
+            }
+        }
+    }
 
     /// The body of `response`, which arrives `step` bytes at a time, and whether another one may follow.
     fn read(response: &str, step: usize) -> io::Result<(String, bool)> {

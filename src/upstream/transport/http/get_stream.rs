@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use futures_util::stream::{StreamExt, unfold};
 use http::StatusCode;
+use tokio::time::Instant;
 
 use super::endpoint::{EventStream, HttpReply};
 use super::transport::HttpSession;
@@ -12,10 +13,10 @@ use crate::upstream::failure::Failure;
 use crate::upstream::health::backoff::{Backoff, jitter};
 use crate::upstream::transport::{Incoming, IncomingStream};
 
-/// Backoffs before the stream is opened again, where the upstream names none.
+/// Backoffs before the stream is opened again.
 const BACKOFF_MS: (u64, u64) = (500, 30_000);
-/// Shortest and longest backoff that an upstream may request.
-const RETRY_MS: (u64, u64) = (50, 60_000);
+/// Longest backoff that an upstream may request.
+const RETRY_MS_MAX: u64 = 60_000;
 
 /// Messages of the session's GET stream, from the end of its handshake on. Ends only if the upstream has lost
 /// the session; without such a stream there are no messages.
@@ -23,6 +24,7 @@ pub(super) fn messages(session: Arc<HttpSession>) -> IncomingStream {
     let stream = GetStream {
         session,
         events: None,
+        opened_at: Instant::now(),
         had_stream: false,
         is_first: true,
         is_paused: false,
@@ -47,6 +49,7 @@ pub(super) fn messages(session: Arc<HttpSession>) -> IncomingStream {
 struct GetStream {
     session: Arc<HttpSession>,
     events: Option<Box<EventStream>>,
+    opened_at: Instant,
     had_stream: bool,
     is_first: bool,
     /// The last event only named the pause, so the upstream ends the stream on purpose.
@@ -65,9 +68,9 @@ impl GetStream {
             };
             let Some(event) = events.next().await else {
                 self.events = None;
+                self.backoff.ended(self.opened_at.elapsed());
                 continue;
             };
-            self.backoff.reset();
             self.is_paused = event.retry_ms.is_some() && event.id.is_none();
             self.last_event_id = event.id.clone().or(self.last_event_id.take());
             self.retry_ms = event.retry_ms.or(self.retry_ms);
@@ -86,7 +89,7 @@ impl GetStream {
         }
         match self.session.get(self.last_event_id.as_deref()).await {
             Ok(HttpReply::Events(events, _)) => {
-                self.events = Some(events);
+                (self.events, self.opened_at) = (Some(events), Instant::now());
                 if std::mem::replace(&mut self.had_stream, true) && !std::mem::take(&mut self.is_paused) {
                     self.session.reopened.notify_waiters();
                 }
@@ -100,6 +103,11 @@ impl GetStream {
                     std::future::pending::<()>().await;
                 }
             }
+            Ok(HttpReply::Json(..)) if self.had_stream => {
+                if !self.session.is_alive().await {
+                    return Err(Failure::SessionForgotten);
+                }
+            }
             Ok(HttpReply::Json(..) | HttpReply::Nothing) => std::future::pending().await,
             Err(_) => {}
         }
@@ -107,8 +115,7 @@ impl GetStream {
     }
 
     fn delay(&mut self) -> Duration {
-        let delay = self.backoff.delay(jitter());
-        self.retry_ms.map_or(delay, |ms| Duration::from_millis(ms.clamp(RETRY_MS.0, RETRY_MS.1)))
+        self.backoff.delay(jitter()).max(Duration::from_millis(self.retry_ms.unwrap_or(0).min(RETRY_MS_MAX)))
     }
 }
 

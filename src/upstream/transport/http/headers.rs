@@ -1,12 +1,12 @@
 //! The headers of a modern request, which repeat parts of the body for proxies that route without reading
-//! bodies.
+//! bodies, and the headers of a client that go on to the upstream.
 
 use std::collections::HashMap;
 
 use data_encoding::BASE64;
 use http::{HeaderMap, HeaderName, HeaderValue};
 
-use crate::mcp::{HeaderParam, Item, MODERN_LATEST, Request, RpcError, header_params};
+use crate::mcp::{HeaderParam, Item, MODERN_LATEST, Request, RpcError, TRACE_HEADERS, header_params};
 use crate::telemetry::OpenSpan;
 
 /// Annotated parameters of one tool: each with the name of its header.
@@ -25,8 +25,7 @@ pub(super) fn annotations(tools: &[Item]) -> HashMap<String, Annotated> {
     tools.iter().filter_map(annotated).collect()
 }
 
-/// The headers of `request`; `annotated`: of its tool, where that is known. All are made from the body; no
-/// header of the client is forwarded.
+/// The headers of `request`; `annotated`: of its tool, where that is known. All are made from the body.
 ///
 /// # Errors
 /// Those of [`HeaderParam::argument`].
@@ -46,9 +45,17 @@ pub(super) fn modern(request: &Request, annotated: Option<&Annotated>) -> Result
     Ok(headers)
 }
 
-/// Adds `traceparent` and `tracestate` of a traced request.
-pub(super) fn add_trace(headers: &mut HeaderMap, request: &Request) {
+/// Adds the trace context of `request`, and those headers of its client that `forwarded` names.
+pub(super) fn add_of_client(headers: &mut HeaderMap, request: &Request, forwarded: &[String]) {
+    let of_trace = request.meta.headers_in(&TRACE_HEADERS);
+    let others = request.meta.headers_in(forwarded).filter(|(name, _)| !TRACE_HEADERS.contains(&&**name));
+    for (name, value) in of_trace.chain(others) {
+        if let (Ok(name), Ok(value)) = (HeaderName::try_from(&**name), HeaderValue::try_from(&**value)) {
+            headers.append(name, value);
+        }
+    }
     if let Some(trace) = request.meta.span.as_ref().map(OpenSpan::headers) {
+        headers.remove("tracestate");
         let sent = [("traceparent", Some(trace.traceparent)), ("tracestate", trace.tracestate)];
         for (name, value) in sent {
             if let Some(Ok(value)) = value.map(HeaderValue::try_from) {

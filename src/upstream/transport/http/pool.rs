@@ -2,7 +2,7 @@
 //! task, so no other task or thread is woken.
 //!
 //! A connection is used again only if its request and its response are complete and nothing followed them. A
-//! request is never sent twice.
+//! request is sent twice only if it changes nothing at the server.
 
 use std::collections::VecDeque;
 use std::future::poll_fn;
@@ -37,9 +37,13 @@ use crate::upstream::run_beside;
 const READ_BYTES: usize = 4 * 1024;
 /// Longest part of a response that is read ahead, in bytes. Its head must fit too.
 const READ_BYTES_MAX: usize = 64 * 1024;
-/// Time for which an idle connection is kept. It is below the 5 s after which common servers (Node, uvicorn)
-/// close it themselves: a request on a closing connection is lost and must not be sent twice.
-const IDLE_KEPT: Duration = Duration::from_secs(4);
+/// Time for which an idle connection is kept if the server names none. Common servers close it after 2 s
+/// (gunicorn) or 5 s (uvicorn), and a call on a closing connection is lost.
+const IDLE_KEPT: Duration = Duration::from_millis(1_500);
+/// Longest time for which it is kept if the server names one.
+const IDLE_KEPT_MAX: Duration = Duration::from_secs(30);
+/// Distance to the time that the server names.
+const IDLE_MARGIN: Duration = Duration::from_secs(1);
 
 /// The connections to one server.
 pub(super) struct ConnectionPool {
@@ -61,7 +65,8 @@ struct HttpConnection {
     stream: TokioIo<MaybeHttpsStream<TokioIo<TcpStream>>>,
     /// Rest of the request; `None` when it is flushed, or cannot be written.
     unsent: Option<Chain<Bytes, Bytes>>,
-    is_reusable: bool,
+    /// Time for which it may be idle after its response; zero if it cannot be used again.
+    kept: Duration,
     read: BytesMut,
 }
 
@@ -78,7 +83,8 @@ impl ConnectionPool {
         Arc::new(ConnectionPool { dialer, server, idle_max, idle: Mutex::default() })
     }
 
-    /// Sends the `head` and the `body` of a request, and waits for the head of its response.
+    /// Sends the `head` and the `body` of a request, and waits for the head of its response. A request that
+    /// `only_reads` is sent once more if a used connection ends without a byte of the response.
     ///
     /// # Errors
     /// [`Failure::Unreachable`], which tells whether the server may have received the request.
@@ -86,25 +92,41 @@ impl ConnectionPool {
         self: &Arc<Self>,
         head: Bytes,
         body: Bytes,
+        only_reads: bool,
     ) -> Result<(ResponseHead, PooledBody), Failure> {
-        let mut connection = match self.take_idle() {
-            Some(connection) => connection,
-            None => self.connect().await?,
+        let mut used = self.take_idle();
+        let (response, mut connection) = loop {
+            let may_repeat = only_reads && used.is_some();
+            let mut connection = match used.take() {
+                Some(connection) => connection,
+                None => self.connect().await?,
+            };
+            (connection.unsent, connection.kept) = (Some(head.clone().chain(body.clone())), IDLE_KEPT_MAX);
+            match poll_fn(|cx| connection.poll_head(cx)).await {
+                Ok(response) => break (response, connection),
+                Err(_) if may_repeat && connection.read.is_empty() => {}
+                Err(error) => {
+                    return Err(Failure::Unreachable { reason: with_causes(&error).into(), was_sent: true });
+                }
+            }
         };
-        connection.unsent = Some(head.chain(body));
-        let head = poll_fn(|cx| connection.poll_head(cx)).await;
-        let head = head
-            .map_err(|error| Failure::Unreachable { reason: with_causes(&error).into(), was_sent: true })?;
-        connection.is_reusable &= head.keeps_alive;
-        let body = PooledBody { pool: self.clone(), connection: Some(connection), framing: head.framing };
-        Ok((head, body))
+        let kept = response.idle_timeout.map_or(IDLE_KEPT, |timeout| timeout.saturating_sub(IDLE_MARGIN));
+        connection.kept = if response.keeps_alive { connection.kept.min(kept) } else { Duration::ZERO };
+        let body = PooledBody { pool: self.clone(), connection: Some(connection), framing: response.framing };
+        Ok((response, body))
     }
 
-    /// The connection that was used last, of those that the server has neither closed nor written to.
+    /// Closes the idle connections: one of them may still bring the response to an earlier request.
+    pub(super) fn close_idle(&self) {
+        self.idle.lock().all.clear();
+    }
+
+    /// The connection that was used last, of those whose time is not over and that the server has neither closed
+    /// nor written to.
     fn take_idle(&self) -> Option<Box<HttpConnection>> {
         loop {
-            let (_, mut connection) = self.idle.lock().all.pop_back()?;
-            if unconstrained(connection.stream.read_u8()).now_or_never().is_none() {
+            let (due, mut connection) = self.idle.lock().all.pop_back()?;
+            if due > Instant::now() && unconstrained(connection.stream.read_u8()).now_or_never().is_none() {
                 return Some(connection);
             }
         }
@@ -119,27 +141,27 @@ impl ConnectionPool {
             }
             Failure::Unreachable { reason: reason.into(), was_sent: false }
         })?;
-        Ok(Box::new(HttpConnection { stream, unsent: None, is_reusable: true, read: BytesMut::new() }))
+        Ok(Box::new(HttpConnection { stream, unsent: None, kept: Duration::ZERO, read: BytesMut::new() }))
     }
 
     fn keep(self: &Arc<Self>, connection: Box<HttpConnection>) {
         let mut idle = self.idle.lock();
         if idle.all.len() < self.idle_max {
-            idle.all.push_back((Instant::now() + IDLE_KEPT, connection));
+            idle.all.push_back((Instant::now() + connection.kept, connection));
         }
         if !std::mem::replace(&mut idle.is_watched, true) {
-            run_beside(close_idle(Arc::downgrade(self)));
+            run_beside(close_in_time(Arc::downgrade(self)));
         }
     }
 }
 
 /// Closes each idle connection at its time, until none is left.
-async fn close_idle(pool: Weak<ConnectionPool>) {
+async fn close_in_time(pool: Weak<ConnectionPool>) {
     let close_due = |pool: Arc<ConnectionPool>| {
         let (mut idle, now) = (pool.idle.lock(), Instant::now());
         idle.all.retain(|(due, _)| *due > now);
         idle.is_watched = !idle.all.is_empty();
-        idle.all.front().map(|(due, _)| *due)
+        idle.all.iter().map(|(due, _)| *due).min()
     };
     let mut next = Some(Instant::now() + IDLE_KEPT);
     while let Some(due) = next {
@@ -165,7 +187,7 @@ impl HttpConnection {
     fn poll_more(&mut self, cx: &mut Context<'_>, expected: u64) -> Poll<io::Result<usize>> {
         if let Poll::Ready(sent) = self.poll_send(cx) {
             // After a failed write the server's reason may still be there to read.
-            (self.unsent, self.is_reusable) = (None, self.is_reusable && sent.is_ok());
+            (self.unsent, self.kept) = (None, if sent.is_ok() { self.kept } else { Duration::ZERO });
         }
         if self.read.len() >= READ_BYTES_MAX {
             return Poll::Ready(Err(invalid(format!("its headers have more than {READ_BYTES_MAX} bytes"))));
@@ -224,7 +246,7 @@ impl Drop for PooledBody {
         let Some(mut connection) = self.connection.take() else { return };
         while let Ok(Some(_)) = self.framing.take(&mut connection.read) {}
         let is_complete = self.framing == Framing::END && connection.unsent.is_none();
-        if is_complete && connection.is_reusable && connection.read.is_empty() {
+        if is_complete && !connection.kept.is_zero() && connection.read.is_empty() {
             self.pool.keep(connection);
         }
     }

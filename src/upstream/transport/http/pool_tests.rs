@@ -13,7 +13,7 @@ use super::dialer::{dialer, tls};
 use super::pool::{ConnectionPool, PooledBody};
 use crate::upstream::failure::Failure;
 
-const RESPONSE: &str = "HTTP/1.1 200 OK\r\ncontent-length: 2\r\n\r\nok";
+const RESPONSE: &str = "HTTP/1.1 200 OK\r\nkeep-alive: timeout=5\r\ncontent-length: 2\r\n\r\nok";
 
 /// A pool and its server, which the test plays by hand.
 struct PoolBench(Arc<ConnectionPool>, TcpListener);
@@ -38,7 +38,9 @@ impl PoolBench {
     /// Sends a request of so many bytes.
     fn send(&self, bytes: usize) -> JoinHandle<Result<PooledBody, Failure>> {
         let pool = self.0.clone();
-        tokio::spawn(async move { Ok(in_time(pool.send(vec![0; bytes].into(), Bytes::new())).await?.1) })
+        tokio::spawn(
+            async move { Ok(in_time(pool.send(vec![0; bytes].into(), Bytes::new(), false)).await?.1) },
+        )
     }
 
     /// A call that must open a new connection, and gets `response` there.
@@ -71,6 +73,7 @@ async fn a_connection_is_not_used_again_unless_request_and_response_ended_exactl
         (1, RESPONSE.repeat(2)),
         (1, RESPONSE.replace("ok", "o")),
         (1, RESPONSE.replace("OK", "OK\r\nconnection: close")),
+        (1, RESPONSE.replace("timeout=5", "max=9, Timeout=1")),
         // The server responds before it has read the request.
         (64 << 20, RESPONSE.to_owned()),
     ] {

@@ -8,8 +8,10 @@ use std::time::Duration;
 
 use futures_util::future::BoxFuture;
 use futures_util::stream::{Stream, unfold};
+use tokio::time::Instant;
 
 use crate::upstream::failure::Failure;
+use crate::upstream::health::backoff::{Backoff, jitter};
 use crate::upstream::transport::Incoming;
 
 use super::endpoint::{EventStream, HttpReply};
@@ -18,6 +20,8 @@ use super::endpoint::{EventStream, HttpReply};
 const RETRY_MS: u64 = 1_000;
 /// Longest backoff that an upstream may request.
 const RETRY_MS_MAX: u64 = 60_000;
+/// Backoffs between streams that end at once, whatever the upstream requests.
+const BACKOFF_MS: (u64, u64) = (20, 5_000);
 /// Streams without any event after which it is given up.
 const EMPTY_STREAMS_MAX: u32 = 5;
 
@@ -38,13 +42,24 @@ pub(super) struct ResumableResponse {
     last_event_id: Option<String>,
     retry_ms: Option<u64>,
     empty_streams: u32,
+    /// When its newest stream was asked for, unless that is the first one.
+    resumed_at: Option<Instant>,
+    backoff: Backoff,
 }
 
 impl ResumableResponse {
     /// Begins with `opening`.
     pub(super) fn new(opening: Opening) -> ResumableResponse {
         let source = Source::Opening(opening);
-        ResumableResponse { source, resume: None, last_event_id: None, retry_ms: None, empty_streams: 0 }
+        ResumableResponse {
+            source,
+            resume: None,
+            last_event_id: None,
+            retry_ms: None,
+            empty_streams: 0,
+            resumed_at: None,
+            backoff: Backoff::new(BACKOFF_MS),
+        }
     }
 
     /// Streams that end too early are taken up again with `resume`.
@@ -106,7 +121,10 @@ impl ResumableResponse {
         }
         let is_asked = self.retry_ms.is_some();
         let retry_ms = self.retry_ms.unwrap_or(RETRY_MS).min(RETRY_MS_MAX);
-        self.source = Source::Opening(resume(id.clone(), Duration::from_millis(retry_ms)));
+        self.resumed_at.inspect(|at| self.backoff.ended(at.elapsed()));
+        let delay = self.backoff.delay(jitter()).max(Duration::from_millis(retry_ms));
+        (self.source, self.resumed_at) =
+            (Source::Opening(resume(id.clone(), delay)), Some(Instant::now() + delay));
         Some(Ok(Incoming::Pause { retry_ms, is_asked }))
     }
 }

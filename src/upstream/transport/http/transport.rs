@@ -14,19 +14,22 @@ use futures_util::future::BoxFuture;
 use futures_util::stream::{StreamExt, once};
 use http::{HeaderMap, HeaderName, HeaderValue, StatusCode};
 use parking_lot::Mutex;
+use serde_json::json;
 use tokio::sync::{Notify, Semaphore};
 use tokio_util::sync::CancellationToken;
 
-use crate::auth::ClientKey;
 use crate::config;
-use crate::mcp::{Era, Id, Message, Method, Request, SessionHandle, Version, encode_request, parse};
-use crate::upstream::failure::{Failure, HttpRefusal};
+use crate::mcp::{
+    Era, Id, LEGACY_LATEST, Message, Method, Request, Response, SessionHandle, Version, code, encode_request,
+    parse, raw,
+};
+use crate::upstream::failure::{Failure, HttpRefusal, names_session};
 use crate::upstream::run_beside;
 use crate::upstream::transport::{Connection, Connector, Incoming, IncomingStream, Transport};
 use crate::upstream::upstream_state::UpstreamState;
 
 use super::cookies::Cookies;
-use super::endpoint::{Endpoint, HttpReply};
+use super::endpoint::{Endpoint, HttpReply, Purpose};
 use super::get_stream;
 use super::headers::{self, Annotated};
 use super::notification_queue::{self, NotificationQueue};
@@ -99,8 +102,7 @@ impl HttpConnector {
     /// Connects with the older transport. If that fails too, the newer one is tried again the next time: its
     /// 404 may have been from a proxy whose server was away.
     async fn connect_old(&self) -> Result<Connection, Failure> {
-        let response_max = Duration::from_millis(self.state.options.upstream.timeout_ms);
-        let connected = old_sse::connect(&self.endpoint.for_session(), response_max).await;
+        let connected = old_sse::connect(&self.endpoint.for_session(), &self.state.options.upstream).await;
         if connected.is_err() && self.state.options.upstream.transport == config::Transport::Auto {
             self.is_old.store(false, Ordering::Relaxed);
         }
@@ -195,13 +197,13 @@ impl HttpSession {
     /// Sends a request; the response to the first one names the session.
     async fn request(
         &self,
-        client: Option<ClientKey>,
+        purpose: Purpose,
         message: Bytes,
         headers: HeaderMap,
     ) -> Result<HttpReply, Failure> {
-        let reply = self.endpoint.post_for(client, headers, message.clone()).await?;
+        let reply = self.endpoint.post(purpose, headers, message).await?;
         if let HttpReply::Refused(refusal) = reply {
-            return Err(Box::pin(self.judge(refusal, &message)).await);
+            return Err(Box::pin(self.judge(refusal, purpose)).await);
         }
         if let HttpReply::Json(_, headers) | HttpReply::Events(_, headers) = &reply
             && let Some(id) = headers.get(SESSION_ID)
@@ -213,22 +215,24 @@ impl HttpSession {
 
     /// Sends a notification or a response, in bounded time.
     pub(super) async fn post(&self, message: Bytes) -> Result<(), Failure> {
-        let posted =
-            tokio::time::timeout(self.response_max, self.endpoint.post(self.headers(), message)).await;
+        let posted = tokio::time::timeout(
+            self.response_max,
+            self.endpoint.post(Purpose::default(), self.headers(), message),
+        )
+        .await;
         posted.map_err(|_| Failure::Late(self.response_max))?.map(drop)
     }
 
-    /// The failure behind a refused request, which was sent as `sent`: a lost session, or the refusal itself.
+    /// The failure behind a refused request: a lost session, or the refusal itself.
     ///
-    /// Only 404 means that the session is lost, by the protocol. Some servers use another status, and some
-    /// tools respond with 404 or mention a session themselves. Then the session is lost if a ping is refused.
-    async fn judge(&self, refusal: HttpRefusal, sent: &[u8]) -> Failure {
-        let is_missing = refusal.status == StatusCode::NOT_FOUND;
+    /// By the protocol, 404 means that the session is lost. Some servers use another status, and some tools
+    /// respond with 404 or mention a session themselves. So a ping decides, unless a call gets the bare status.
+    async fn judge(&self, refusal: HttpRefusal, purpose: Purpose) -> Failure {
         let may_be_lost = self.id.get().is_some()
             && refusal.status.is_client_error()
-            && (is_missing || names_session(&refusal.body));
-        let is_certain = is_missing && !responds_to(&refusal.body, sent);
-        if may_be_lost && (is_certain || !self.is_alive().await) {
+            && (refusal.status == StatusCode::NOT_FOUND || names_session(&refusal.body));
+        let is_certain = refusal.status == StatusCode::NOT_FOUND && refusal.body.is_empty();
+        if may_be_lost && (is_certain && !purpose.only_reads || self.loss().await == Some(Loss::Stated)) {
             self.is_forgotten.store(true, Ordering::Relaxed);
             return Failure::SessionForgotten;
         }
@@ -237,15 +241,52 @@ impl HttpSession {
 
     /// Whether the upstream still takes requests of this session. If that cannot be found out, it does.
     pub(super) async fn is_alive(&self) -> bool {
+        let is_lost = match self.loss().await {
+            // The second ping rules out an outage that has just ended.
+            Some(Loss::Possible) => self.opens_others().await && self.loss().await.is_some(),
+            loss => loss.is_some(),
+        };
+        self.is_forgotten.fetch_or(is_lost, Ordering::Relaxed);
+        !is_lost
+    }
+
+    /// Whether the upstream opens a new session. That one is ended at once.
+    async fn opens_others(&self) -> bool {
+        let client = json!({ "name": "erlmcp-node", "version": env!("CARGO_PKG_VERSION") });
+        let params = raw(
+            &json!({ "protocolVersion": LEGACY_LATEST.as_str(), "capabilities": {}, "clientInfo": client }),
+        );
+        let message = encode_request(&Id::from_text("initialize"), &Method::Initialize, Some(&params));
+        let endpoint = self.endpoint.for_session();
+        let opened = async {
+            let reply = endpoint.post(Purpose::default(), HeaderMap::new(), message).await.ok()?;
+            let (HttpReply::Json(_, headers) | HttpReply::Events(_, headers)) = reply else { return None };
+            let headers = HeaderMap::from_iter([(SESSION_ID, headers.get(SESSION_ID)?.clone())]);
+            Some(endpoint.delete(headers).await)
+        };
+        matches!(tokio::time::timeout(PING_MAX.min(self.response_max), opened).await, Ok(Some(_)))
+    }
+
+    /// Sends a ping. `None` unless its response shows that the session is lost.
+    async fn loss(&self) -> Option<Loss> {
         let ping = encode_request(&Id::from_text("ping"), &Method::Ping, None);
-        let asked = self.endpoint.post(self.headers(), ping);
-        match tokio::time::timeout(PING_MAX.min(self.response_max), asked).await {
-            Ok(Ok(HttpReply::Refused(refusal))) => {
-                let is_lost = refusal.status == StatusCode::NOT_FOUND || names_session(&refusal.body);
-                !(refusal.status.is_client_error() && is_lost)
-            }
-            _ => true,
-        }
+        let asked = async {
+            let message = match self.endpoint.post(Purpose::READ, self.headers(), ping).await.ok()? {
+                HttpReply::Refused(refusal) => return Loss::of(&refusal),
+                HttpReply::Json(message, _) => message,
+                HttpReply::Events(mut events, _) => loop {
+                    if let Some(Incoming::Message(message)) = events.next().await?.incoming() {
+                        break message;
+                    }
+                },
+                HttpReply::Nothing => return None,
+            };
+            let Ok(Message::Response(Response { outcome: Err(error), .. })) = parse(message) else {
+                return None;
+            };
+            names_session(error.get().as_bytes()).then_some(Loss::Likely)
+        };
+        tokio::time::timeout(PING_MAX.min(self.response_max), asked).await.ok()?
     }
 
     /// Ends it at the upstream, in bounded time.
@@ -260,24 +301,29 @@ impl HttpSession {
     }
 }
 
-/// Whether `body` is the JSON-RPC response to the request `sent`.
-fn responds_to(body: &[u8], sent: &[u8]) -> bool {
-    let id = |bytes| match parse(Bytes::copy_from_slice(bytes)) {
-        Ok(Message::Response(response)) => response.id,
-        Ok(Message::Request(request)) => Some(request.id),
-        _ => None,
-    };
-    id(body).is_some_and(|responded| Some(responded) == id(sent))
+/// How the response to a ping shows that its session is lost.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Loss {
+    /// Clearly enough to send a refused request again.
+    Stated,
+    /// Only enough to open a new session.
+    Likely,
+    /// It is refused without a reason. That is an outage, unless a new session works.
+    Possible,
 }
 
-/// Whether a refusal is about the session: "No valid session ID provided", "Session not found", ...
-fn names_session(body: &[u8]) -> bool {
-    String::from_utf8_lossy(body).to_ascii_lowercase().contains("session")
-}
-
-/// The sender of `request`; `None` for the node.
-fn client_of(request: &Request) -> Option<ClientKey> {
-    request.meta.charge.as_ref().map(|charge| charge.client())
+impl Loss {
+    fn of(HttpRefusal { status, body, .. }: &HttpRefusal) -> Option<Loss> {
+        let lacks_ping = String::from_utf8_lossy(body).contains(&code::METHOD_NOT_FOUND.to_string());
+        match (status.as_u16(), names_session(body)) {
+            (429, _) => None,
+            (400..500, true) => Some(Loss::Stated),
+            (_, true) => Some(Loss::Likely),
+            _ if lacks_ping => None,
+            (404, _) => Some(Loss::Stated),
+            _ => Some(Loss::Possible),
+        }
+    }
 }
 
 struct HttpTransport {
@@ -309,16 +355,16 @@ impl HttpTransport {
                     return ResumableResponse::new(Box::pin(async { Err(Failure::Refused(error)) }));
                 }
             };
-        headers::add_trace(&mut headers, request);
-        let (endpoint, client) = (self.endpoint.clone(), client_of(request));
-        ResumableResponse::new(Box::pin(async move { endpoint.post_for(client, headers, message).await }))
+        headers::add_of_client(&mut headers, request, &self.state.options.upstream.forward_headers);
+        let (endpoint, purpose) = (self.endpoint.clone(), Purpose::of(request));
+        ResumableResponse::new(Box::pin(async move { endpoint.post(purpose, headers, message).await }))
     }
 
     fn legacy(&self, message: Bytes, request: &Request) -> ResumableResponse {
         let (session, mut headers) = (self.session.clone(), self.session.headers());
-        headers::add_trace(&mut headers, request);
-        let client = client_of(request);
-        let opening: Opening = Box::pin(async move { session.request(client, message, headers).await });
+        headers::add_of_client(&mut headers, request, &self.state.options.upstream.forward_headers);
+        let purpose = Purpose::of(request);
+        let opening: Opening = Box::pin(async move { session.request(purpose, message, headers).await });
         let session = self.session.clone();
         ResumableResponse::new(opening).resuming(move |event_id, delay| {
             let session = session.clone();
@@ -379,6 +425,14 @@ impl Transport for HttpTransport {
 
     fn is_private(&self) -> bool {
         self.session.id.get().is_some()
+    }
+
+    fn has_lost_session(&self) -> BoxFuture<'_, bool> {
+        Box::pin(async { self.is_private() && !self.session.is_alive().await })
+    }
+
+    fn on_foreign_response(&self) {
+        self.endpoint.close_idle();
     }
 
     fn reopened(&self) -> BoxFuture<'_, ()> {
