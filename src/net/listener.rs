@@ -15,7 +15,7 @@ use std::time::Duration;
 use futures_util::FutureExt;
 use pin_project_lite::pin_project;
 use rustix::net::sockopt;
-use tokio::net::{TcpListener, TcpSocket, UnixListener};
+use tokio::net::{TcpListener, TcpSocket, TcpStream, UnixListener};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, oneshot};
 use tokio_util::task::TaskTracker;
 
@@ -104,6 +104,23 @@ impl Listener {
                 }
             },
         }
+    }
+
+    /// Closes it, and returns the connections that have arrived by then: the kernel would reset them.
+    fn close(self) -> Vec<(Stream, SocketAddr)> {
+        let Listener::Tcp(listener) = self else {
+            let waiting = std::iter::from_fn(|| self.accept().now_or_never()?.ok());
+            return waiting.take(BACKLOG as usize).collect();
+        };
+        // The runtime learns of connections only now and then, so the kernel is asked.
+        let Ok(listener) = listener.into_std() else { return Vec::new() };
+        let waiting: Vec<_> = std::iter::from_fn(|| listener.accept().ok()).take(BACKLOG as usize).collect();
+        drop(listener);
+        let register = |(stream, remote): (std::net::TcpStream, _)| {
+            stream.set_nonblocking(true).and_then(|()| stream.set_nodelay(true)).ok()?;
+            Some((Stream::Tcp(TcpStream::from_std(stream).ok()?), remote))
+        };
+        waiting.into_iter().filter_map(register).collect()
     }
 }
 
@@ -259,8 +276,7 @@ impl Clients {
                 }
             }
         }
-        for _ in 0..BACKLOG {
-            let Some(Ok((stream, remote))) = listener.accept().now_or_never() else { break };
+        for (stream, remote) in listener.close() {
             self.admit(&protocol, stream, remote);
         }
     }

@@ -343,7 +343,11 @@ impl Session {
 
     /// Sends `message` on the session's own stream unless the same one waits there already.
     pub fn push_level(&self, message: Bytes) {
-        self.state.lock().streams.push_level(message);
+        let mut state = self.state.lock();
+        if !self.ended.is_cancelled() {
+            state.streams.push_level(message);
+        }
+        drop(state);
         self.changed.notify_waiters();
     }
 
@@ -590,7 +594,10 @@ impl SessionPort for Session {
             return;
         }
         let mut state = self.state.lock();
-        state.streams.push(OWN, LoggedEvent::Message(message), false);
+        // Nothing would free it.
+        if !self.ended.is_cancelled() {
+            state.streams.push(OWN, LoggedEvent::Message(message), false);
+        }
         drop(state);
         self.changed.notify_waiters();
     }

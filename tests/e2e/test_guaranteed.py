@@ -42,7 +42,8 @@ def test_the_last_node_keeps_its_clients_and_serves_again_after_a_restart(new_cl
         crowd.want_all(PART)
         wait_full(watch, measured, "four nodes, a part each")
         leader = wait_for("a leader", cluster.leader)
-        last = next(node for node in cluster.ids() if node != leader)
+        # The leader may have lowered the share of a node whose clients came late.
+        last = max((node for node in cluster.ids() if node != leader), key=watch.count().get)
         logged = len(cluster.log_text(last))
         others = [node for node in cluster.ids() if node != last]
         for node in others:
